@@ -18,7 +18,7 @@ pub struct LifetimeArguments {
     #[arg(long)]
     seed: Option<u64>,
     /// The release from which clusters with an even seed are upgraded, as git names it. Not built if WEFT_EARLIER names its program
-    #[arg(long, value_name = "COMMIT", default_value = upgrade::BEFORE_CONVERSION)]
+    #[arg(long, value_name = "COMMIT", default_value = upgrade::PREVIOUS_RELEASE)]
     from: String,
     /// Run these rounds instead of drawn ones, for example `rotate-ca,reboot-all,join+power-cut`
     #[arg(long, value_name = "LIST")]
@@ -34,7 +34,7 @@ pub struct LifetimeArguments {
 impl LifetimeArguments {
     /// Clusters with consecutive seeds, until `minutes` have passed. Without those, one cluster.
     pub fn from_seed(seed: u64, minutes: Option<u64>) -> Self {
-        let from = upgrade::BEFORE_CONVERSION.to_owned();
+        let from = upgrade::PREVIOUS_RELEASE.to_owned();
         Self { minutes, seed: Some(seed), from, steps: None, list: false, keep_going: false }
     }
 

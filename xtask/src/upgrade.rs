@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The release from which this one is upgraded in the tests of the package.
-pub const PREVIOUS_RELEASE: &str = "172b395a";
+pub const PREVIOUS_RELEASE: &str = "868b5efb";
 /// The last release with disk format 4.
 pub const BEFORE_CONVERSION: &str = "526048d8";
 

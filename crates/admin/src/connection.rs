@@ -307,7 +307,7 @@ impl Admin {
         }
     }
 
-    /// Classes, policies and quotas. A cluster of an earlier release has none.
+    /// Classes, policies and quotas.
     ///
     /// # Errors
     /// As `ask`.
@@ -315,7 +315,6 @@ impl Admin {
         match self.block_on(self.client().request(AdminRequest::Provisioning)) {
             Ok(AdminReply::Provisioning(report)) => Ok(*report),
             Ok(other) => Err(unexpected(&other)),
-            Err(kind) if kind == weft_proto::protocol4::upgrade_first() => Ok(Provisioning::default()),
             Err(kind) => Err(refused(&kind, "read the classes and quotas")),
         }
     }

@@ -13,11 +13,6 @@ pub enum Error {
     Volume { doing: String, cause: ErrorKind },
     #[error("could not {doing}: {cause}")]
     System { doing: &'static str, cause: std::io::Error },
-    #[error(
-        "this cluster does not use snapshots yet: it enables them a few seconds after every node and mount runs a \
-         release that supports them (see `weft cluster status`)"
-    )]
-    NoSnapshotsYet,
     #[error("`{}` is not a valid snapshot name: use up to 128 letters, digits and `-_.:+`, and begin with a letter \
          or a digit", .0.escape_default())]
     BadName(String),
@@ -145,7 +140,6 @@ impl Error {
                 matches!(cause, ErrorKind::Invalid(_) | ErrorKind::Busy(_) | ErrorKind::ReadOnly)
             }
             Self::System { .. }
-            | Self::NoSnapshotsYet
             | Self::LittleRoom { .. }
             | Self::LacksSpace { .. }
             | Self::AtFloor
@@ -159,10 +153,7 @@ impl Error {
 
     /// What a volume answered while something was being done.
     pub fn of(cause: ErrorKind, doing: impl Display) -> Self {
-        match cause {
-            ErrorKind::NotSupported => Self::NoSnapshotsYet,
-            cause => Self::Volume { doing: doing.to_string(), cause },
-        }
+        Self::Volume { doing: doing.to_string(), cause }
     }
 }
 

@@ -90,11 +90,7 @@ pub async fn while_busy<S: Setting, T>(volumes: &[&Volume], work: impl Future<Ou
 }
 
 async fn beginning_with(volume: &Volume, prefix: &str) -> Result<Xattrs> {
-    match volume.job_settings(prefix.as_bytes()).await {
-        Err(ErrorKind::NotSupported) => volume.xattrs(ROOT).await,
-        read => read,
-    }
-    .doing(READING)
+    volume.job_settings(prefix.as_bytes()).await.doing(READING)
 }
 
 pub async fn of_root(volume: &Volume) -> Result<Xattrs> {

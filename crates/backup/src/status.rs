@@ -39,18 +39,13 @@ fn is_copy_late<S: Setting>(every: Interval, age_seconds: u64, stored: &Stored, 
 /// What a volume stores about its schedules and replications.
 #[derive(Clone, Default, Debug)]
 pub struct Stored {
-    /// The extended attributes of the volume's root, at least those for which [`Stored::needs`] holds.
+    /// The settings of the volume's jobs.
     pub root: Xattrs,
     /// In the order in which they came to the volume.
     pub snapshots: Vec<Snapshot>,
 }
 
 impl Stored {
-    #[must_use]
-    pub fn needs(xattr_name: &[u8]) -> bool {
-        settings::is_setting(xattr_name)
-    }
-
     /// # Errors
     /// When the cluster does not answer.
     pub async fn read(volume: &Volume) -> Result<Self> {

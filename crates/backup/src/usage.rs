@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use weft_types::{ErrorKind, FileKind, InodeNumber};
+use weft_types::{FileKind, InodeNumber};
 use weft_volume::{GATEWAYS_DIRECTORY, HA_DIRECTORY, ListedFile, ObjectSpace, Snapshot, Volume};
 
 /// The names of so many snapshots are read together, and are in memory at once.
@@ -26,15 +26,13 @@ impl<'a> Counter<'a> {
         Ok(Self { volume, space: volume.object_space().await.doing("count the space of the volume's files")? })
     }
 
-    /// The space that its deletion would free on each replica. `None` from a cluster of an earlier release.
+    /// The space that its deletion would free on each replica.
     ///
     /// # Errors
     /// When the cluster does not answer.
-    pub async fn own_bytes(&self, snapshot: &Snapshot) -> Result<Option<u64>> {
-        match self.volume.own_bytes_of_snapshot(snapshot, &self.space).await {
-            Err(ErrorKind::NotSupported) => Ok(None),
-            counted => counted.map(Some).doing(format!("count the space of snapshot `{}`", snapshot.name)),
-        }
+    pub async fn own_bytes(&self, snapshot: &Snapshot) -> Result<u64> {
+        let counted = self.volume.own_bytes_of_snapshot(snapshot, &self.space).await;
+        counted.doing(format!("count the space of snapshot `{}`", snapshot.name))
     }
 }
 
@@ -42,7 +40,7 @@ impl<'a> Counter<'a> {
 ///
 /// # Errors
 /// As there.
-pub async fn own_bytes(volume: &Volume, snapshot: &Snapshot) -> Result<Option<u64>> {
+pub async fn own_bytes(volume: &Volume, snapshot: &Snapshot) -> Result<u64> {
     Counter::new(volume).await?.own_bytes(snapshot).await
 }
 
@@ -83,10 +81,7 @@ pub async fn snapshots_by_file(volume: &Volume, top: &Path) -> Result<BTreeMap<P
         one.starts_with(other) || other.starts_with(one)
     }
     let mut counts = BTreeMap::new();
-    let mut all = match crate::snapshots::list(volume).await {
-        Err(crate::Error::NoSnapshotsYet) => return Ok(counts),
-        all => all?,
-    };
+    let mut all = crate::snapshots::list(volume).await?;
     all.retain(|snapshot| overlap(TreePath::of(snapshot).as_ref(), top));
     let batches = all.chunks(SNAPSHOTS_PER_BATCH).map(|batch| {
         let (directories, top) = (batch.iter().map(|snapshot| snapshot.directory).collect(), top.to_owned());

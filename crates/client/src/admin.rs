@@ -185,9 +185,6 @@ impl AdminClient {
                     Ok(AdminReply::Digesting { chunks_done, chunks_total }) => {
                         (chunks_done, chunks_total.max(chunks_done))
                     }
-                    Err(ref why) if *why == weft_proto::protocol4::upgrade_first() => {
-                        return self.answer_of(node, &AdminRequest::ReplicaDigests { volume }).await;
-                    }
                     _ => return answer,
                 };
                 let mut counts = counts.borrow_mut();

@@ -135,7 +135,7 @@ impl Client {
         matches!(self.session.control.try_once(request, USE_PATIENCE).await, Ok(ControlReply::Done))
     }
 
-    /// Reports why requests have waited lately. A leader of an earlier release takes no such report.
+    /// Reports why requests have waited lately.
     pub async fn tell_waits(&self, files: Vec<FileWaits>) {
         drop(
             self.session
@@ -416,7 +416,7 @@ impl Client {
     /// The settings of the volume's jobs whose names begin so.
     ///
     /// # Errors
-    /// `NotSupported` while they are among the extended attributes of the root.
+    /// `TimedOut`.
     pub async fn job_settings(&self, prefix: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ErrorKind> {
         let mut all = BTreeMap::<Vec<u8>, Vec<u8>>::new();
         loop {
@@ -432,7 +432,7 @@ impl Client {
     /// For each directory from that of a deleted file upwards, the files that have left the trash last.
     ///
     /// # Errors
-    /// `NotSupported` from a cluster of an earlier release.
+    /// `TimedOut`.
     pub async fn purged_beside(
         &self,
         inode: InodeNumber,

@@ -1,6 +1,4 @@
 //! Lists and undeletes deleted files, and pins those that must not be deleted (design 17).
-//!
-//! Each call fails with `NotSupported` until the whole cluster is upgraded.
 
 use crate::client::Client;
 use crate::files::unexpected;
@@ -30,13 +28,13 @@ impl Client {
     /// The sums without the files.
     ///
     /// # Errors
-    /// `NotSupported`, `TimedOut`.
+    /// `TimedOut`.
     pub async fn trash(&self) -> Result<DeletedFiles, ErrorKind> {
         self.deleted_page(WantedFiles::None).await
     }
 
     /// # Errors
-    /// `NotSupported`, `TimedOut`.
+    /// `TimedOut`.
     pub async fn deleted_files(&self) -> Result<DeletedFiles, ErrorKind> {
         let (mut files, mut after) = (Vec::new(), InodeNumber(0));
         loop {
@@ -50,18 +48,12 @@ impl Client {
     /// # Errors
     /// `NotFound` when the file is gone for good; `Exists`; `NoSpace` in the quota.
     pub async fn undelete(&self, inode: InodeNumber, parent: InodeNumber, name: &[u8]) -> Result<(), ErrorKind> {
-        self.mutate_if_known(Mutation::Undelete { inode, parent, name: name.to_vec() }).await
+        self.session.mutate(Mutation::Undelete { inode, parent, name: name.to_vec() }).await.map(drop)
     }
 
     /// # Errors
     /// `NotFound` when the record is gone.
     pub async fn pin(&self, record: InodeNumber, pins: Pins) -> Result<(), ErrorKind> {
-        self.mutate_if_known(Mutation::Pin { record, pins }).await
-    }
-
-    /// A node of an earlier release could not decode the mutation, and it would be repeated for ever.
-    async fn mutate_if_known(&self, mutation: Mutation) -> Result<(), ErrorKind> {
-        self.trash().await?;
-        self.session.mutate(mutation).await.map(drop)
+        self.session.mutate(Mutation::Pin { record, pins }).await.map(drop)
     }
 }

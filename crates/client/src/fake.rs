@@ -135,7 +135,7 @@ impl FakeCluster {
             node: new_node(1),
         });
         let known_by = vec![(NodeId(1), weft_types::Incarnation(0))];
-        state.command(Command::UseFeatures { up_to: weft_types::FeatureLevel::LAYERS, known_by });
+        state.command(Command::UseFeatures { up_to: weft_types::FeatureLevel::OLDEST_PEER, known_by });
         for n in 2..=3 {
             state.command(Command::JoinNode { node: new_node(n), token: None });
         }
@@ -735,7 +735,7 @@ impl Network for FakeNetwork {
         request: ControlRequest,
         deadline: Duration,
     ) -> LocalFuture<Result<ControlReply, NoAnswer>> {
-        // It gives no leases on names, like a leader of an earlier release.
+        // It gives no leases on names.
         let (request, _) = request.without_lease();
         let cluster = self.0.clone();
         Box::pin(async move {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use weft_proto::control::ControlRequest;
 use weft_proto::programs::{Process, REPORT_EVERY};
 
-/// Never ends before the session is fenced. A leader of an earlier release refuses the reports.
+/// Never ends before the session is fenced.
 pub async fn report_program(client: Client) {
     let reports = async {
         loop {

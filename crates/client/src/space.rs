@@ -106,7 +106,6 @@ impl Client {
             VolumeRoom::of(&session.volume, &status.map, &status.free_bytes);
         let quota = match session.query(Query::Quota).await {
             Ok(NamespaceReply::Quota(quota)) => quota,
-            Err(ErrorKind::NotSupported) => None,
             Ok(other) => return Err(unexpected(&other)),
             Err(error) => return Err(error),
         };

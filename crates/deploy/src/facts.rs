@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use weft_command::proxmox::VmId;
 use weft_node::config::NodeConfig;
 use weft_types::map::NodeState;
-use weft_types::{Incarnation, NodeId};
+use weft_types::{FeatureLevel, Incarnation, NodeId};
 
 /// Where the package's units expect the node.
 pub const NODE_DIRECTORY: &str = "/var/lib/weft";
@@ -261,6 +261,8 @@ pub struct PackageFacts {
     pub is_downgrade: bool,
     pub protocol: Option<u32>,
     pub installed_protocol: Option<u32>,
+    /// `None` before release 0.3.0, whose `--version` is the first to print it.
+    pub installed_feature_level: Option<FeatureLevel>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

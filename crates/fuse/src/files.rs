@@ -108,8 +108,6 @@ impl Server {
                 Ok((record, file)) => return Ok((record.attributes, file)),
                 // The kernel saw no such name; another host was quicker. Without O_EXCL that is an open.
                 Err(ErrorKind::Exists) if flags.0 & libc::O_EXCL == 0 => {}
-                // The cluster does not know such files yet. Programs then make one with a name.
-                Err(ErrorKind::Invalid(_)) if name == NO_NAME => return Err(ErrorKind::NotSupported),
                 Err(error) => return Err(error),
             }
             let found = match self.client.lookup(parent, name).await {

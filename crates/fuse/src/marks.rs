@@ -139,10 +139,8 @@ impl Server {
             // The opener may be about to wait for the lock of another program.
             Mark::Refused => {
                 return match open.file.is_locked_by_service().await {
-                    Ok(true) | Err(ErrorKind::NotSupported) if !planted(Mutant::MarkBesideGateway) => {
-                        Err(served_by_gateway())
-                    }
-                    Ok(_) | Err(ErrorKind::NotSupported) => Ok(()),
+                    Ok(true) if !planted(Mutant::MarkBesideGateway) => Err(served_by_gateway()),
+                    Ok(_) => Ok(()),
                     Err(error) => Err(error),
                 };
             }

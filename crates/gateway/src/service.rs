@@ -207,18 +207,6 @@ impl Service {
         (!self.read_only && !is_in_snapshot(path)).then_some(path)
     }
 
-    /// Whether a gateway below [`weft_types::FeatureLevel::SERVED_FILES`] could not serve it.
-    #[must_use]
-    pub fn needs_this_release(&self) -> bool {
-        match &self.protocol {
-            Protocol::Nbd { .. } => false,
-            Protocol::Nfs { path, unprivileged_ports, .. } => *unprivileged_ports || is_in_snapshot(path),
-            Protocol::Iscsi { units, .. } => {
-                units.iter().any(|unit| !unit.initiators.is_empty() || is_in_snapshot(&unit.path))
-            }
-        }
-    }
-
     fn check_units(&self) -> Result<(), String> {
         let Protocol::Iscsi { units, initiators, .. } = &self.protocol else { return Ok(()) };
         if units.len() > MAX_LUNS {

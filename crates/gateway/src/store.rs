@@ -76,7 +76,7 @@ impl Record for Clearing {
     const ATTRIBUTE: &'static [u8] = b"trusted.weft.clearing";
 }
 
-/// Adds to the cluster's event list. A cluster below [`weft_types::FeatureLevel::SERVED_FILES`] refuses it.
+/// Adds to the cluster's event list.
 ///
 /// # Errors
 /// What the leader refuses.

@@ -106,8 +106,5 @@ pub async fn pin(
     if before.as_ref() == Some(&now) {
         return Ok(before);
     }
-    match client.pin(record, now.1.clone()).await {
-        Err(ErrorKind::NotSupported) => Ok(None),
-        pinned => pinned.map(|()| Some(now)),
-    }
+    client.pin(record, now.1.clone()).await.map(|()| Some(now))
 }

@@ -459,14 +459,8 @@ impl Follower {
             }
             Action::Spare(other) => {
                 let (session, volume) = (self.client.session(), self.client.volume().id);
-                return match self
-                    .client
-                    .ask_leader(ControlRequest::SpareSilent { session, volume, other }, store::PATIENCE)
-                    .await
-                {
-                    Err(ErrorKind::NotSupported) => Ok(()),
-                    answer => answer.map(drop),
-                };
+                let request = ControlRequest::SpareSilent { session, volume, other };
+                return self.client.ask_leader(request, store::PATIENCE).await.map(drop);
             }
             Action::Record(next, event) => {
                 if !replace(&self.client, name, vm, *next, event).await? {

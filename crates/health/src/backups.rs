@@ -13,9 +13,9 @@ use weft_backup::status::Stored;
 use weft_command::{Failure, Outcome, While};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{NamespaceReply, Query};
+use weft_types::VolumeId;
 use weft_types::limits::SNAPSHOTS_PAGE;
 use weft_types::map::VolumeState;
-use weft_types::{ErrorKind, FeatureLevel, InodeNumber, VolumeId};
 
 /// The timers try again each minute, so one failed run raises no alarm.
 const RETRY_SECONDS: i64 = 150;
@@ -83,9 +83,6 @@ impl Backups {
     pub fn read(admin: &Admin, observed: &Observation) -> Option<Self> {
         observed.status.leader?;
         let mut backups = Self::default();
-        if observed.features.used < u64::from(FeatureLevel::SNAPSHOTS.0) {
-            return Some(backups);
-        }
         let mut unanswered = None;
         for volume in observed.status.map.volumes.iter().filter(|volume| volume.state == VolumeState::Active) {
             // Each further volume would wait for its timeout too.
@@ -172,11 +169,6 @@ pub(crate) fn hides(unknown: &str, about: &str) -> bool {
     place.is_some_and(|place| place.split(['/', ' ']).next() == unknown.strip_prefix(UNKNOWN))
 }
 
-fn page_in(reply: ControlReply) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
-    let ControlReply::Namespace(reply) = reply else { return None };
-    if let Ok(NamespaceReply::JobSettings(page)) = *reply { Some(page) } else { None }
-}
-
 /// # Errors
 /// When the metadata leader does not answer, or refuses.
 pub fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
@@ -187,28 +179,13 @@ pub fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
         ControlReply::Refused(why) => Ok(Err(why)),
         _ => Err(unexpected()),
     };
-    let (mut stored, inode) = (Stored::default(), InodeNumber::ROOT);
-    let names = loop {
+    let mut stored = Stored::default();
+    loop {
         let (prefix, after) = (Vec::new(), stored.root.keys().next_back().cloned().unwrap_or_default());
-        let request = ControlRequest::Query { volume, query: Query::JobSettings { prefix, after } };
-        match admin.control(request, DOING).map(page_in) {
-            Ok(Some(page)) if page.is_empty() => break Vec::new(),
-            Ok(Some(page)) => stored.root.extend(page),
-            // A cluster of an earlier release. Any other cause shows again here.
-            Ok(None) | Err(_) => match ask(Query::ListXattrs { inode })?.doing(DOING)? {
-                NamespaceReply::XattrNames(names) => break names,
-                _ => return Err(unexpected()),
-            },
-        }
-    };
-    for name in names.into_iter().filter(|name| Stored::needs(name)) {
-        match ask(Query::GetXattr { inode, name: name.clone() })? {
-            // It was removed since the listing.
-            Err(ErrorKind::NoAttribute) => {}
-            reply => {
-                let NamespaceReply::Xattr(value) = reply.doing(DOING)? else { return Err(unexpected()) };
-                stored.root.insert(name, value);
-            }
+        match ask(Query::JobSettings { prefix, after })?.doing(DOING)? {
+            NamespaceReply::JobSettings(page) if page.is_empty() => break,
+            NamespaceReply::JobSettings(page) => stored.root.extend(page),
+            _ => return Err(unexpected()),
         }
     }
     loop {

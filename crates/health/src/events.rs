@@ -2,7 +2,6 @@
 //!
 //! Must not know: who shows them.
 
-use crate::wording::for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::admin::{AdminReply, Event};
 use weft_proto::events::TypedEvent;
@@ -11,14 +10,13 @@ use weft_types::{DiskId, EventKind, NodeId, Severity};
 /// Alike and so near to each other, they are one thing that happened.
 const TOGETHER_SECONDS: i64 = 60;
 
-/// The events in the answer to `AdminRequest::Events`. A leader of an earlier release sends them without kinds.
+/// The events in the answer to `AdminRequest::Events`.
 ///
 /// # Errors
 /// The reply, if it is of another sort.
 pub fn listed(reply: AdminReply) -> Result<Vec<TypedEvent>, AdminReply> {
     match reply {
         AdminReply::TypedEvents(events) => Ok(events),
-        AdminReply::Events(events) => Ok(events.into_iter().map(TypedEvent::without_kind).collect()),
         other => Err(other),
     }
 }
@@ -40,7 +38,7 @@ pub struct Happened {
 impl Happened {
     fn of(typed: &TypedEvent) -> Self {
         let Event { number, at_seconds, node, .. } = typed.event;
-        let what = for_display(&typed.event.what).split(' ').map(shortened).collect::<Vec<_>>().join(" ");
+        let what = typed.event.what.split(' ').map(shortened).collect::<Vec<_>>().join(" ");
         Self { at_seconds, number, node, kind: typed.kind, severity: typed.severity(), what, alike: 0 }
     }
 
@@ -113,6 +111,10 @@ mod tests {
         TypedEvent::without_kind(Event { number, at_seconds, node: NodeId(3), what: what.to_owned() })
     }
 
+    fn of_kind(kind: EventKind, event: TypedEvent) -> TypedEvent {
+        TypedEvent { kind: Some(kind), ..event }
+    }
+
     #[test]
     fn repairs_are_counted_in_blocks() {
         let (kind, what) = (Some(EventKind::BlockRepaired), "repaired".to_owned());
@@ -123,17 +125,17 @@ mod tests {
     #[test]
     fn what_happened_to_many_groups_is_told_once() {
         let left = |number, at, group| {
-            event(number, at, &format!("placement group {group}: disk {DISK} left the in-sync set"))
-        };
-        let copied = |number, group, bytes| {
-            event(
-                number,
-                9,
-                &format!("group {group} on disk {DISK}: resync of {DISK} is complete: {bytes} bytes copied"),
+            of_kind(
+                EventKind::ReplicaOutOfSync,
+                event(number, at, &format!("placement group {group}: disk {DISK} left the in-sync set")),
             )
         };
+        let copied = |number, group, bytes| {
+            let what = format!("group {group} on disk {DISK}: resync of {DISK} is complete: {bytes} bytes copied");
+            of_kind(EventKind::ResyncCompleted, event(number, 9, &what))
+        };
         let events = [
-            event(1, 0, "node 3 (box3) is dead: its lease lapsed"),
+            of_kind(EventKind::NodeDead, event(1, 0, "node 3 (box3) is dead: its lease lapsed")),
             left(2, 0, "1.0"),
             left(3, 1, "1.17"),
             copied(4, "1.0", 0),

@@ -12,7 +12,7 @@ use weft_gateway::store::{self, Stored};
 use weft_proto::admin::SessionSummary;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::map::{VolumeRecord, VolumeState};
-use weft_types::{ErrorKind, FeatureLevel, InodeNumber, SessionId, SessionKind};
+use weft_types::{ErrorKind, InodeNumber, SessionId, SessionKind};
 
 /// A failover takes some 5 s, and the monitor reads the services every 10 s.
 const FAILOVER_SECONDS: i64 = 25;
@@ -57,9 +57,7 @@ impl Gateways {
     pub fn read(admin: &Admin, observed: &Observation) -> Option<Self> {
         observed.status.leader?;
         let mut gateways = Self::default();
-        let is_used = observed.features.used >= u64::from(FeatureLevel::GATEWAYS.0);
-        for volume in observed.status.map.volumes.iter().filter(|volume| is_used && volume.state == VolumeState::Active)
-        {
+        for volume in observed.status.map.volumes.iter().filter(|volume| volume.state == VolumeState::Active) {
             let ask = |query| match admin
                 .control(ControlRequest::Query { volume: volume.id, query }, "read the services of gateways")
             {

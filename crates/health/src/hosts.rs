@@ -48,17 +48,14 @@ impl Hosts {
             observed,
             before.filter(|_| !observed.mounts.iter().any(|mount| mount.silent_ms.is_some())),
         );
-        if observed.features.used >= u64::from(FeatureLevel::HIGH_AVAILABILITY.0) {
-            hosts.protected = ProtectedVms::read(admin, volumes);
-            if let Ok(ControlReply::SessionLives(lives)) =
-                admin.control(ControlRequest::SessionLives { volume: None }, "list the mounts")
-            {
-                hosts.restarts = lives.into_iter().filter_map(|life| Some((life.session, life.restarts?))).collect();
-            }
+        hosts.protected = ProtectedVms::read(admin, volumes);
+        if let Ok(ControlReply::SessionLives(lives)) =
+            admin.control(ControlRequest::SessionLives { volume: None }, "list the mounts")
+        {
+            hosts.restarts = lives.into_iter().filter_map(|life| Some((life.session, life.restarts?))).collect();
         }
-        if observed.features.used >= u64::from(FeatureLevel::SPARED_SESSIONS.0)
-            && let Ok(ControlReply::FencedMounts(fenced)) =
-                admin.control(ControlRequest::FencedMounts, "list the fenced mounts")
+        if let Ok(ControlReply::FencedMounts(fenced)) =
+            admin.control(ControlRequest::FencedMounts, "list the fenced mounts")
         {
             for mount in fenced {
                 let Some(volume) = volumes.iter().find(|volume| volume.id == mount.volume) else { continue };
@@ -70,11 +67,9 @@ impl Hosts {
                 hosts.fenced.extend((!images.is_empty()).then_some((mount, images)));
             }
         }
-        if observed.features.used >= u64::from(FeatureLevel::TRASH.0) {
-            // After a failure, each further volume would wait for its timeout too.
-            hosts.deleted =
-                volumes.iter().map_while(|volume| Some((volume.id, crate::deleted_files(admin, volume.id)?))).collect();
-        }
+        // After a failure, each further volume would wait for its timeout too.
+        hosts.deleted =
+            volumes.iter().map_while(|volume| Some((volume.id, crate::deleted_files(admin, volume.id)?))).collect();
         if observed.features.used >= u64::from(FeatureLevel::SAFE_DEFAULTS.0)
             && let Ok(AdminReply::ContestedImages(images)) = admin.ask(AdminRequest::ContestedImages, "list the images")
         {

@@ -11,18 +11,17 @@ use weft_node::control::{diverged_counter, outvoted_bytes_counter};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::programs::Process;
 use weft_proto::upkeep::{Report, Upkeep};
+use weft_types::NodeId;
 use weft_types::map::{ClusterMap, NodeState};
-use weft_types::{FeatureLevel, NodeId};
 
 /// A restart of a service, or a change of leaders.
 const PASSES_WITHIN_SECONDS: i64 = 60;
 /// Saved copies are worth a word from one part in so many of their disk on.
 const OUTVOTED_PARTS: u64 = 100;
 
-/// `None` where the cluster or the identity cannot tell.
+/// `None` for an identity that may not ask.
 pub(crate) fn ask(admin: &Admin, observed: &Observation) -> Option<Result<Upkeep, String>> {
-    let can_tell = !observed.is_partial() && observed.features.used >= u64::from(FeatureLevel::LONG_HISTORY.0);
-    can_tell.then(|| match admin.ask(AdminRequest::Upkeep, "ask the metadata leader") {
+    (!observed.is_partial()).then(|| match admin.ask(AdminRequest::Upkeep, "ask the metadata leader") {
         Ok(AdminReply::Upkeep(upkeep)) => Ok(*upkeep),
         Ok(other) => Err(weft_admin::unexpected(&other).to_string()),
         Err(why) => Err(why.to_string()),

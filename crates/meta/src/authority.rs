@@ -128,7 +128,7 @@ pub(crate) fn end(txn: &mut Txn<'_>) -> Result<CommandReply, Fault> {
     txn.record_event(
         NodeId(0),
         EventKind::CaRotationEnded,
-        "the former certificate authority opens nothing any more".to_owned(),
+        "the former certificate authority is no longer accepted".to_owned(),
     )?;
     Ok(CommandReply::Done)
 }

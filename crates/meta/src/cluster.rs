@@ -3,6 +3,7 @@
 use crate::command::{CommandReply, NewNode, TokenHash};
 use crate::keys;
 use crate::records::{ClusterRecord, NodeEntry, TokenRecord};
+use crate::replay;
 use crate::txn::{Fault, Txn};
 use std::collections::BTreeSet;
 use weft_proto::admin::TokenRole;
@@ -152,7 +153,7 @@ pub(crate) fn create_token(
     if name.len() > MAX_LABEL_BYTES || name.chars().any(char::is_control) {
         return Err(ErrorKind::Invalid("a token's name is too long or has control characters".to_owned()).into());
     }
-    if crate::features::feature_level(txn)? >= weft_types::FeatureLevel::LONG_HISTORY {
+    if crate::features::feature_level(txn)? >= replay::LONG_HISTORY {
         forget_spent_tokens(txn)?;
     }
     let tokens: Vec<TokenRecord> = txn.all(keys::TOKENS)?;

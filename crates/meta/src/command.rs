@@ -14,10 +14,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use weft_proto::admin::TokenRole;
 use weft_proto::control::{ChangeSetRequest, RegisterNode};
-use weft_proto::namespace::{Mutation, NamespaceReply, RenameMode};
+use weft_proto::namespace::{Mutation, NamespaceReply};
 use weft_proto::provisioning::ProvisioningChange;
 use weft_proto::sickness::{QuarantineStage, Suspect, Symptom};
-use weft_proto::snapshots::SnapshotChange;
 use weft_types::access::Rights;
 use weft_types::devices::{Detected, DeviceClass};
 use weft_types::map::{VolumeRecord, VolumeState};
@@ -412,60 +411,6 @@ pub enum Command {
         mount_point: String,
         is_blocked: bool,
     },
-}
-
-impl Command {
-    /// What the cluster has to use before this may stand in the log: boxes that do not know it could not read it (decision 0049).
-    #[must_use]
-    pub fn needs(&self) -> FeatureLevel {
-        // A loop, because Rust 1.95 miscompiles the recursion `inner.needs().max(level)`: it takes `level` for a lower bound of every result.
-        let (mut command, mut at_least) = (self, FeatureLevel(0));
-        loop {
-            match command {
-                Self::WithinRoom(inner) => (command, at_least) = (inner, FeatureLevel::NAME_LEASES),
-                Self::By { command: inner, .. } => command = inner,
-                _ => return command.needs_unwrapped().max(at_least),
-            }
-        }
-    }
-
-    const fn needs_unwrapped(&self) -> FeatureLevel {
-        match self {
-            Self::Mutate {
-                mutation: Mutation::Rename { mode: RenameMode::Cover | RenameMode::CoverNoReplace, .. },
-                ..
-            } => FeatureLevel::LAYERS,
-            Self::Event { .. } | Self::Mutate { mutation: Mutation::Snapshots(SnapshotChange::Event { .. }), .. } => {
-                FeatureLevel::TYPED_EVENTS
-            }
-            Self::Mutate { mutation: Mutation::Snapshots(SnapshotChange::SealInSteps { .. }), .. } => {
-                FeatureLevel::PROGRAMS
-            }
-            Self::Mutate { mutation, .. } if mutation.needs_long_history() => FeatureLevel::LONG_HISTORY,
-            Self::PurgeForSpace { .. } | Self::ExpectMonitor { .. } | Self::NoteBlockedMount { .. } => {
-                FeatureLevel::LONG_HISTORY
-            }
-            Self::Mutate { mutation: Mutation::Snapshots(_), .. }
-            | Self::OfEarlierMount(_)
-            | Self::EndHold { .. }
-            | Self::ForgetLayers { .. }
-            | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
-            Self::PurgeTrash { .. }
-            | Self::Provision(ProvisioningChange::SetTrash { .. })
-            | Self::Mutate { mutation: Mutation::Undelete { .. } | Mutation::Pin { .. }, .. } => FeatureLevel::TRASH,
-            Self::PruneWritten => FeatureLevel::BOUNDED_LAYERS,
-            Self::Provision(_) | Self::DescribeDisk { .. } | Self::CountQuota { .. } => FeatureLevel::PROVISIONING,
-            Self::SetFailureDomain { .. } => FeatureLevel::NODE_DESCRIPTIONS,
-            Self::Recovery(_) => FeatureLevel::CHECKED_RECOVERY,
-            Self::Quarantine { .. } | Self::Release { .. } | Self::Readmit { .. } => FeatureLevel::QUARANTINE,
-            Self::NodeStopped { .. } | Self::ExcuseLapses { .. } | Self::SetQuarantine { .. } => {
-                FeatureLevel::SAFEGUARDS
-            }
-            Self::ChooseLift { .. } => FeatureLevel::COST_BY_CHANGE,
-            Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
-            _ => FeatureLevel(0),
-        }
-    }
 }
 
 /// A client or an administrator that used one of its keys.

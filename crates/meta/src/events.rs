@@ -1,6 +1,6 @@
 //! The bounded event list in the replicated state: recording an event, and reading the latest ones.
 //!
-//! Guarantees: below `FeatureLevel::TYPED_EVENTS` a record has the bytes that earlier releases write. The texts that the state machine makes
+//! Guarantees: below `replay::TYPED_EVENTS` a record has the bytes that earlier releases write. The texts that the state machine makes
 //! are replicated state too, so rewording one takes a feature level. Must not know: how severe an event is.
 
 mod history;
@@ -9,12 +9,13 @@ use crate::codec;
 use crate::command::CommandReply;
 use crate::features::feature_level;
 use crate::keys;
+use crate::replay;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use weft_proto::admin::Event;
 use weft_proto::events::TypedEvent;
 use weft_types::limits::MAX_EVENTS;
-use weft_types::{EventKind, FeatureLevel, NodeId};
+use weft_types::{EventKind, NodeId};
 
 /// Longest text of an event that comes from outside the state machine.
 const MAX_EVENT_BYTES: usize = 1024;
@@ -23,6 +24,7 @@ const TYPED_VERSION: u8 = codec::VERSION + 1;
 
 impl Txn<'_> {
     pub fn record_event(&mut self, node: NodeId, kind: EventKind, what: String) -> Result<(), StateError> {
+        let what = replay::event_text(self, kind, what)?;
         append(self, node, Some(kind), what)
     }
 }
@@ -47,16 +49,14 @@ fn append(txn: &mut Txn<'_>, node: NodeId, kind: Option<EventKind>, mut what: St
         what = format!("{what}, by {who}");
     }
     let number = txn.count_up(keys::LAST_EVENT)?;
-    let has_classes = feature_level(txn)? >= FeatureLevel::LONG_HISTORY;
+    let has_classes = feature_level(txn)? >= replay::LONG_HISTORY;
     if has_classes {
         what += &history::admit(txn, number, node, kind)?;
     }
     let event = Event { number, at_seconds: txn.at.seconds, node, what };
     // This is the level before the command: a node of an earlier release may still apply the one that raises it.
     let record = match kind {
-        Some(kind) if feature_level(txn)? >= FeatureLevel::TYPED_EVENTS => {
-            codec::encode_as(TYPED_VERSION, &(event, kind))?
-        }
+        Some(kind) if feature_level(txn)? >= replay::TYPED_EVENTS => codec::encode_as(TYPED_VERSION, &(event, kind))?,
         _ => codec::encode(&event)?,
     };
     txn.put_encoded(keys::event(number), record);

@@ -11,6 +11,7 @@ use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{IdentityRecord, SessionRecord, Succession};
+use crate::replay;
 use crate::sessions;
 use crate::txn::{Fault, Txn};
 use weft_proto::admin::TokenRole;
@@ -18,7 +19,7 @@ use weft_types::access::{ListedKey, ListedMember, Rights};
 use weft_types::limits::{
     KEY_LIFE_HOURS, MAX_IDENTITIES, MAX_KEYS_OF_A_MEMBER, MAX_LABEL_BYTES, REPLACED_KEY_GRACE_HOURS,
 };
-use weft_types::{ErrorKind, EventKind, FeatureLevel, KeyId, NodeId};
+use weft_types::{ErrorKind, EventKind, KeyId, NodeId};
 
 /// How the names of nodes begin.
 const NODE: &str = "node-";
@@ -64,7 +65,7 @@ pub(crate) fn admit(txn: &mut Txn<'_>, token: &TokenHash, member: &str, key: Key
         return Err(ErrorKind::Refused(text).into());
     }
     if crowded(txn.all::<ListedMember>(keys::LISTED)?.len()) {
-        let remedy = if feature_level(txn)? >= FeatureLevel::LONG_HISTORY {
+        let remedy = if feature_level(txn)? >= replay::LONG_HISTORY {
             "`weft cluster rotate-ca` lets it forget the revoked and expired ones"
         } else {
             "revoke those that are not needed"
@@ -116,7 +117,7 @@ pub(crate) fn heard(txn: &mut Txn<'_>, members: &[HeardMember], hours: u64) -> R
             add(txn, member, *key, Rights::Everything)?;
         }
     }
-    if hours > 0 && feature_level(txn)? >= FeatureLevel::LONG_HISTORY {
+    if hours > 0 && feature_level(txn)? >= replay::LONG_HISTORY {
         // Files in a trash have aged.
         txn.touch_work();
     }
@@ -129,7 +130,7 @@ pub(crate) fn heard(txn: &mut Txn<'_>, members: &[HeardMember], hours: u64) -> R
 /// A year after it was made a key ends, if another one has taken its place and it is out of use; or a year after it was last used.
 fn end_old_keys(txn: &mut Txn<'_>, hour: u64) -> Result<(), Fault> {
     let is_over = |since: u64| hour.saturating_sub(since) >= KEY_LIFE_HOURS;
-    let has_grace = feature_level(txn)? >= FeatureLevel::LONG_HISTORY && !planted(Mutant::EndKeyInUse);
+    let has_grace = feature_level(txn)? >= replay::LONG_HISTORY && !planted(Mutant::EndKeyInUse);
     for known in txn.all::<IdentityRecord>(keys::IDENTITIES)? {
         let Some(succession) = txn.fetch::<Succession>(&keys::succession(known.key))? else {
             txn.put(keys::succession(known.key), &Succession { made_hour: hour, next: None })?;
@@ -151,7 +152,7 @@ fn end_old_keys(txn: &mut Txn<'_>, hour: u64) -> Result<(), Fault> {
         txn.record_event(
             NodeId(0),
             EventKind::KeyExpired,
-            format!("a key of {} {why} and opens nothing any more", known.member),
+            format!("a key of {} {why} and is no longer accepted", known.member),
         )?;
     }
     Ok(())
@@ -201,7 +202,7 @@ pub(crate) fn add_key(txn: &mut Txn<'_>, of: KeyId, key: KeyId) -> Result<Comman
 
 /// Another authority is announced. A member without a key cannot get a certificate of it, unless it joins again.
 pub(crate) fn note_keyless(txn: &mut Txn<'_>) -> Result<(), Fault> {
-    if feature_level(txn)? < FeatureLevel::LONG_HISTORY {
+    if feature_level(txn)? < replay::LONG_HISTORY {
         return Ok(());
     }
     for listed in txn.all::<ListedMember>(keys::LISTED)?.into_iter().filter(|listed| listed.keys.is_empty()) {
@@ -235,7 +236,7 @@ pub(crate) fn revoke(txn: &mut Txn<'_>, member: &str, key: Option<KeyId>) -> Res
     }
     list(txn, member)?;
     let (kind, what) = if left.is_empty() {
-        (EventKind::IdentityRevoked, format!("{member} is shut out"))
+        (EventKind::IdentityRevoked, format!("{member} is revoked"))
     } else {
         (EventKind::KeyRevoked, format!("a key of {member} is revoked"))
     };

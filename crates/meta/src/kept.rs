@@ -3,8 +3,8 @@
 //! Responsible for: remembering who keeps such a file, from its deletion to the close. Guarantees: the leader learns of it whenever it began to
 //! lead, so that the room of a file that only dead hosts have open does not wait for somebody to ask. Must not know: who is dead.
 
-use crate::earlier::acts_as_protocol_4;
 use crate::keys;
+use crate::replay::acts_as_protocol_4;
 use crate::txn::{Fault, Txn};
 use crate::view::View as _;
 use serde::{Deserialize, Serialize};

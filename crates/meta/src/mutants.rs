@@ -199,8 +199,6 @@ weft_types::planted_bugs! {
     SmallForEver,
     /// A file stays small although a writer has it that reserves without room (design 9.2).
     SmallForAnybody,
-    /// A command is proposed that a box of an earlier release cannot read (design 3.1).
-    NewCommandsAtOnce,
     /// Commands have the effects of protocol 5 beside boxes of protocol 4 (design 3.1).
     NewEffectsAtOnce,
     /// The feature level rises although a mount that is heard does not know it (design 3.1).

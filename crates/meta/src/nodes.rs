@@ -6,12 +6,13 @@ use crate::groups::{self, Leavers, Liveness, Reign};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::NodeEntry;
+use crate::replay;
 use crate::txn::{Fault, Txn};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::control::{NothingLost, RegisterDisk, RegisterNode};
 use weft_types::limits::MAX_DISKS;
 use weft_types::map::{DiskRecord, DiskState, Member, MemberState, NodeState, PgRecord};
-use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel, Incarnation, NodeId};
+use weft_types::{DiskId, ErrorKind, EventKind, Incarnation, NodeId};
 
 /// How the refusals of an empty and of an old store end. Replies are part of the protocol, so the words stay.
 const EMPTY_STORE: &str = ", so it must join under a new id";
@@ -133,7 +134,7 @@ fn admit(txn: &mut Txn<'_>, node: NodeId, disk: &RegisterDisk) -> Result<Option<
         txn.record_event(
             node,
             EventKind::DiskRefused,
-            format!("disk {} is refused: it is {:?}; wipe it and add it anew", record.id, record.state),
+            format!("disk {} is refused: it is {:?}; wipe it and add it again", record.id, record.state),
         )?;
         return Ok(None);
     }
@@ -286,7 +287,7 @@ pub(crate) fn add_disk(
     }
     if let Some(known) = txn.fetch::<DiskRecord>(&keys::disk(disk))? {
         if known.state == DiskState::Active && known.node == node {
-            if known.capacity_bytes != capacity_bytes && features::feature_level(txn)? >= FeatureLevel::DISK_RESIZE {
+            if known.capacity_bytes != capacity_bytes && features::feature_level(txn)? >= replay::DISK_RESIZE {
                 txn.put(keys::disk(disk), &DiskRecord { capacity_bytes, ..known })?;
                 txn.record_event(
                     node,

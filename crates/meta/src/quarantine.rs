@@ -10,13 +10,14 @@ use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::nodes::Why;
 use crate::records::NodeEntry;
+use crate::replay;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use weft_proto::sickness::{Outages, Quarantine, QuarantineStage, Suspect, Symptom};
 use weft_types::map::{DiskRecord, DiskState, NodeState};
-use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel, NodeId};
+use weft_types::{DiskId, ErrorKind, EventKind, NodeId};
 
 /// A quarantine within this time of an earlier one is a relapse.
 const RELAPSE_WITHIN_SECONDS: i64 = 24 * 3600;
@@ -124,7 +125,7 @@ pub(crate) fn impose(
     };
     let effect = match stage {
         QuarantineStage::Demoted => "its primaries move elsewhere".to_owned(),
-        QuarantineStage::Excluded if feature_level(txn)? >= FeatureLevel::SAFEGUARDS => format!(
+        QuarantineStage::Excluded if feature_level(txn)? >= replay::SAFEGUARDS => format!(
             "groups that can spare it do not wait for it until it has been well for {} s",
             wait_of(&record).as_secs()
         ),
@@ -203,7 +204,7 @@ pub(crate) fn excuse_lapses(txn: &mut Txn<'_>, node: NodeId) -> Result<CommandRe
 
 /// Removes all records of a node and its disks.
 pub(crate) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<(), StateError> {
-    if feature_level(txn)? >= FeatureLevel::QUARANTINE {
+    if feature_level(txn)? >= replay::QUARANTINE {
         suspects_of(txn, node)?.into_iter().for_each(|suspect| txn.remove(keys::quarantine(suspect)));
         txn.remove(keys::outages(node));
     }
@@ -211,7 +212,7 @@ pub(crate) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<(), StateError> 
 }
 
 pub(crate) fn note_outage(txn: &mut Txn<'_>, node: NodeId, why: Why) -> Result<(), StateError> {
-    if feature_level(txn)? < FeatureLevel::QUARANTINE || txn.fetch::<NodeId>(&keys::in_maintenance(node))?.is_some() {
+    if feature_level(txn)? < replay::QUARANTINE || txn.fetch::<NodeId>(&keys::in_maintenance(node))?.is_some() {
         return Ok(());
     }
     if why == Why::Stopped && !planted(Mutant::CountCleanStops) {

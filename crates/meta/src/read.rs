@@ -18,6 +18,7 @@ use crate::records::{
     SessionState, SizeRecovery, Succession, TokenRecord, VolumeUsageRecord,
 };
 use crate::recovery;
+use crate::replay;
 use crate::view::{Key, StateError, Value, View};
 use std::collections::BTreeSet;
 use weft_proto::admin::{IdentitySummary, SessionSummary, TokenSummary, VolumeSummary};
@@ -196,7 +197,7 @@ pub fn identities(view: &dyn View) -> Result<Vec<IdentitySummary>, StateError> {
     // Those of nodes are their affair.
     records.retain(|record| !record.member.starts_with("node-"));
     records.sort_unstable_by(|a, b| (&a.member, b.heard_hour, a.key).cmp(&(&b.member, a.heard_hour, b.key)));
-    let has_grace = feature_level(view)? >= weft_types::FeatureLevel::LONG_HISTORY;
+    let has_grace = feature_level(view)? >= replay::LONG_HISTORY;
     let grace_hours = if has_grace { weft_types::limits::REPLACED_KEY_GRACE_HOURS } else { 0 };
     let summary = |record: IdentityRecord| {
         let unheard_hours = hour.saturating_sub(record.heard_hour);

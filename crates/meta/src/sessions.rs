@@ -69,7 +69,7 @@ pub(crate) fn strike(txn: &mut Txn<'_>, session: SessionId) -> Result<CommandRep
     txn.record_event(
         NodeId(0),
         EventKind::SessionFencingBegan,
-        format!("session {session} of {} is struck off", record.host),
+        format!("session {session} of {} is being evicted", record.host),
     )?;
     if planted(Mutant::FenceWithoutAcknowledgement) {
         end(txn, &record, Ending::Fenced)?;

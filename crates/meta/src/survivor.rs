@@ -62,7 +62,7 @@ fn begin(txn: &mut Txn<'_>, nodes: Vec<NodeEntry>, gone: &BTreeSet<NodeId>) -> R
     }
     for entry in nodes {
         if gone.contains(&entry.record.id) {
-            let what = format!("node {} ({}) is gone for good", entry.record.id, entry.record.name);
+            let what = format!("node {} ({}) is permanently lost", entry.record.id, entry.record.name);
             nodes::retire(txn, entry)?;
             txn.record_event(NodeId(0), EventKind::NodeLost, what)?;
         } else if matches!(entry.record.state, NodeState::Live | NodeState::Down) {

@@ -8,6 +8,7 @@ use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::job_settings;
 use crate::records::NodeEntry;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use weft_types::map::{NodeState, VolumeRecord};
@@ -30,7 +31,7 @@ pub(crate) fn raise(
     if to <= feature_level(txn)? {
         return Err(ErrorKind::Exists.into());
     }
-    if feature_level(txn)? < FeatureLevel::LONG_HISTORY && to >= FeatureLevel::LONG_HISTORY {
+    if feature_level(txn)? < replay::LONG_HISTORY && to >= replay::LONG_HISTORY {
         for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
             if let Some(mut space) = Space::of_active(txn, volume.id)? {
                 job_settings::move_out_of_root(&mut space)?;
@@ -38,8 +39,9 @@ pub(crate) fn raise(
         }
     }
     txn.use_features(to)?;
-    let what =
-        format!("every box knows features up to {to}: they are used, and earlier releases cannot go on from here");
+    let what = format!(
+        "every node supports features up to {to}: they are used, and earlier releases can no longer run this cluster"
+    );
     txn.record_event(NodeId(0), EventKind::FeatureLevelRaised, what)?;
     Ok(CommandReply::Done)
 }

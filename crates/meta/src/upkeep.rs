@@ -7,6 +7,7 @@ use crate::command::CommandReply;
 use crate::features::feature_level;
 use crate::namespace::{job_settings, trash};
 use crate::records::{IdentityRecord, InodeRecord, NodeEntry, Succession, TokenRecord};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
@@ -18,7 +19,7 @@ use weft_proto::snapshots::Snapshot;
 use weft_proto::upkeep::{Limit, NearLimit, Report, Upkeep};
 use weft_types::limits::{KEY_RENEWED_AFTER_HOURS, MAX_NODES};
 use weft_types::map::{NodeState, VolumeRecord, VolumeState};
-use weft_types::{FeatureLevel, InodeNumber, ObjectId, Timestamp, VolumeId};
+use weft_types::{InodeNumber, ObjectId, Timestamp, VolumeId};
 
 const DAY_HOURS: u64 = 24;
 /// Nodes renew their keys up to 30 days after they are due.
@@ -47,7 +48,7 @@ pub(crate) fn note_file(
 ) -> Result<(), Fault> {
     let key = keys::crowded(space.volume, file);
     let is_near = Limit::Layers.is_near(depth as u64 + 1) || Limit::LayerNumbers.is_near(object.layer().0.into());
-    if is_near && feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY {
+    if is_near && feature_level(space.txn)? >= replay::LONG_HISTORY {
         return Ok(space.txn.put(key, &Crowded::File { path: path() })?);
     }
     Ok(space.txn.remove_if_there(key)?)
@@ -55,7 +56,7 @@ pub(crate) fn note_file(
 
 /// The note of an earlier snapshot of the same path goes, so a warning ends with the first snapshot after its remedy.
 pub(crate) fn note_snapshot(space: &mut Space<'_, '_>, snapshot: &Snapshot, names: usize) -> Result<(), Fault> {
-    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+    if feature_level(space.txn)? < replay::LONG_HISTORY {
         return Ok(());
     }
     let path = format!("/{}", String::from_utf8_lossy(&snapshot.path.join(&b'/')).replace(char::is_control, "?"));

@@ -3,13 +3,14 @@
 use crate::balance::Loads;
 use crate::cluster::check_label;
 use crate::command::CommandReply;
-use crate::earlier::acts_as_protocol_4;
 use crate::features::feature_level;
 use crate::groups::{self, Leavers, Liveness, Reign, minimum};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::placement::{self, Candidate, PrimaryLoad};
 use crate::records::{Balancing, NodeEntry, SessionRecord};
+use crate::replay;
+use crate::replay::acts_as_protocol_4;
 use crate::txn::{Fault, Txn};
 use crate::wishes::wishes;
 use crate::{provisioning, quota, space};
@@ -146,7 +147,7 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
     }
     volume.min_in_sync = minimum(replicas);
     let (live, leavers) = (Liveness::load(txn)?, Leavers::load(txn)?);
-    let is_careful = feature_level(txn)? >= FeatureLevel::REPLICA_COUNTS && !planted(Mutant::ShrinkBlindly);
+    let is_careful = feature_level(txn)? >= replay::REPLICA_COUNTS && !planted(Mutant::ShrinkBlindly);
     for before in txn.all::<PgRecord>(&keys::groups_of(volume.id))? {
         // Of members that are all away, the one would leave that alone may come back.
         let is_down = !before.members.iter().any(|member| member.is_level() && live.is_live(member));

@@ -87,7 +87,7 @@ pub(crate) fn set_maintenance(txn: &mut Txn<'_>, node: NodeId, on: bool) -> Resu
         txn.record_event(
             node,
             EventKind::MaintenanceBegan,
-            format!("node {node} ({name}) is in maintenance: nobody takes its place"),
+            format!("node {node} ({name}) is in maintenance: its replicas are not rebuilt elsewhere"),
         )?;
     } else {
         txn.remove(keys::in_maintenance(node));

@@ -16,7 +16,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use toml_edit::{Array, DocumentMut, TomlError, Value};
 use weft_files::Readers;
-use weft_store::{NewFormat, StoreConfig};
 use weft_types::{ClusterId, DiskId, NodeId};
 
 const DISKS: &str = "disks";
@@ -78,19 +77,13 @@ impl DiskChanges {
     ///
     /// # Errors
     /// When the directory holds anything else, or cannot be used.
-    pub fn add(
-        &self,
-        path: &Path,
-        journal: Option<&Path>,
-        new_format: NewFormat,
-    ) -> Result<OpenedDisk, DiskChangeError> {
+    pub fn add(&self, path: &Path, journal: Option<&Path>) -> Result<OpenedDisk, DiskChangeError> {
         self.check(path, journal)?;
         let mut configuration = self.read()?;
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
         let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
         weft_files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
-        let config = StoreConfig { new_format, ..config };
         if crate::setup::is_empty(path).map_err(at)? {
             format_disk_with(path, journal.and_then(Path::to_str), self.cluster, self.node, &config)?;
         }
@@ -226,29 +219,25 @@ mod tests {
         let place = Place::open(directory.path(), None).unwrap();
         let changes = DiskChanges::new(place, ClusterId(1), NodeId(3));
         let (second, full) = (directory.path().join("second"), directory.path().join("full"));
-        let id = changes.add(&second, None, NewFormat::ChunkFiles).unwrap().id;
-        assert!(!second.join("hashes").exists());
+        let id = changes.add(&second, None).unwrap().id;
+        assert!(second.join("hashes").exists());
         let now = || Place::open(directory.path(), None).unwrap().config;
         assert_eq!(now().disks, [PathBuf::from("disks/0"), second.clone()]);
-        assert!(matches!(changes.add(&second, None, NewFormat::Slots), Err(DiskChangeError::Known(_))));
-        assert!(matches!(changes.add(Path::new("third"), None, NewFormat::Slots), Err(DiskChangeError::Relative(_))));
-        assert!(matches!(changes.add(&second.join("inner"), None, NewFormat::Slots), Err(DiskChangeError::Inside(_))));
+        assert!(matches!(changes.add(&second, None), Err(DiskChangeError::Known(_))));
+        assert!(matches!(changes.add(Path::new("third"), None), Err(DiskChangeError::Relative(_))));
+        assert!(matches!(changes.add(&second.join("inner"), None), Err(DiskChangeError::Inside(_))));
         std::fs::create_dir(&full).unwrap();
         std::fs::write(full.join("letter"), b"dear").unwrap();
-        assert!(matches!(changes.add(&full, None, NewFormat::Slots), Err(DiskChangeError::NotEmpty(_))));
+        assert!(matches!(changes.add(&full, None), Err(DiskChangeError::NotEmpty(_))));
 
         changes.forget(id, &second).unwrap();
         assert_eq!(now(), NodeConfig { listen: [10, 0, 0, 3].into(), journal_mib: 64, ..NodeConfig::default() });
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("# of box 3") && text.contains("# the fast network"), "{text}");
-        assert_eq!(
-            changes.add(&second, None, NewFormat::Slots).unwrap().id,
-            id,
-            "a disk that was forgotten is taken up again"
-        );
+        assert_eq!(changes.add(&second, None).unwrap().id, id, "a disk that was forgotten is taken up again");
 
         std::fs::remove_dir_all(&second).unwrap();
-        let successor = changes.add(&second, None, NewFormat::Slots).unwrap().id;
+        let successor = changes.add(&second, None).unwrap().id;
         assert!(second.join("hashes").exists(), "it has format 5 from the start");
         changes.forget(id, &second).unwrap();
         assert_eq!(now().disks, [PathBuf::from("disks/0"), second.clone()], "a new disk keeps the path of a dead one");

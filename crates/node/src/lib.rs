@@ -40,7 +40,6 @@ mod lost_identity;
 pub mod memory;
 pub mod mount_points;
 pub mod mutants;
-mod new_format;
 mod overload;
 pub mod parent;
 pub mod place;

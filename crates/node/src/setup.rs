@@ -15,12 +15,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use weft_meta::command::NewNode;
-use weft_meta::earlier::BEGIN_PROTOCOL_5;
 use weft_meta::{Command, CommandReply};
 use weft_raft::{
     GroupConfig, GroupError, MetaGroup, OpenError, PeerCall, PeerError, RaftPeers, check_store, create_store,
 };
-use weft_store::{NewFormat, StoreConfig};
+use weft_store::StoreConfig;
 use weft_transport::ca::{Authority, CaError};
 use weft_transport::identity::PeerName;
 use weft_transport::join::{JoinAs, JoinError, join as join_cluster};
@@ -115,7 +114,7 @@ pub fn initialise(
     };
     save_admin(&admin).map_err(SetupError::Admin)?;
     credentials.save(&credentials_file(&place.layout))?;
-    format_disks(place, cluster, FIRST_NODE, NewFormat::Slots)?;
+    format_disks(place, cluster, FIRST_NODE)?;
     make_directory(&place.layout.raft())?;
     create_store(&place.layout.raft(), cluster, FIRST_NODE)?;
     bootstrap(place, cluster, &authority)?;
@@ -152,10 +151,7 @@ pub fn join(place: &Place, token: &str) -> Result<NodeIdentity, SetupError> {
         };
     let Some(node) = joined.node else { return Err(SetupError::NotANode) };
     joined.credentials.save(&credentials_file(&place.layout))?;
-    if !place.config.disks.is_empty() {
-        let asking = crate::new_format::ask_members(place.config.listen, &joined, node);
-        format_disks(place, joined.cluster, node, block_on(asking).unwrap_or(NewFormat::ChunkFiles))?;
-    }
+    format_disks(place, joined.cluster, node)?;
     make_directory(&place.layout.raft())?;
     create_store(&place.layout.raft(), joined.cluster, node)?;
     let control_addresses = joined.control_addresses;
@@ -257,8 +253,8 @@ pub(crate) fn name_of(place: &Place) -> String {
     if place.config.name.is_empty() { host_name() } else { place.config.name.clone() }
 }
 
-fn format_disks(place: &Place, cluster: ClusterId, node: NodeId, new_format: NewFormat) -> Result<(), SetupError> {
-    let config = StoreConfig { new_format, ..store_config(&place.config) };
+fn format_disks(place: &Place, cluster: ClusterId, node: NodeId) -> Result<(), SetupError> {
+    let config = store_config(&place.config);
     for path in place.disks() {
         make_directory(&path)?;
         format_disk(&path, cluster, node, &config)?;
@@ -315,13 +311,7 @@ fn bootstrap(place: &Place, cluster: ClusterId, authority: &Authority) -> Result
     };
     let run = async {
         let group = MetaGroup::open(config, Arc::new(Nobody)).await?;
-        let mut done = first_commit(&group, address, command).await;
-        if done.is_ok() && place.config.data_threads > 1 {
-            // Otherwise the level rises after the first registration, too late for the threads of that start.
-            let raise =
-                Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by: vec![(FIRST_NODE, Incarnation(0))] };
-            done = group.propose(raise).await.map(drop).map_err(|error| SetupError::Group(error.to_string()));
-        }
+        let done = first_commit(&group, address, command).await;
         group.shutdown().await;
         done
     };
@@ -336,7 +326,8 @@ async fn first_commit(group: &MetaGroup, address: SocketAddr, command: Command) 
     lead(group).await.map_err(failed)?;
     match group.propose(command).await.map_err(failed)? {
         CommandReply::Joined { node: FIRST_NODE, .. } => {
-            group.propose(BEGIN_PROTOCOL_5).await.map(drop).map_err(failed)
+            let known_by = vec![(FIRST_NODE, Incarnation(0))];
+            group.propose(Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by }).await.map(drop).map_err(failed)
         }
         other => Err(SetupError::Group(format!("unexpected reply {other:?}"))),
     }

@@ -22,8 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 use weft_proto::control::RegisterDisk;
 use weft_raft::{GroupConfig, OpenError};
 use weft_transport::{EndpointConfig, Tcp};
+use weft_types::ShardIndex;
 use weft_types::limits::CONTROL_KEEP_ALIVE;
-use weft_types::{FeatureLevel, ShardIndex};
 
 /// Worth another try by the parent.
 const EXIT_RESTART: u8 = 1;
@@ -152,7 +152,6 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let (queues, for_data): (Vec<_>, Vec<_>) = (0..config.data_threads).map(|_| mpsc::channel(BRIDGE_CAPACITY)).unzip();
     let (to_control, from_data) = mpsc::channel(BRIDGE_CAPACITY);
     let status: Vec<Arc<DataStatus>> = queues.iter().map(|_| Arc::default()).collect();
-    let (features, used) = (config.data_threads > 1).then(oneshot::channel).unzip();
     let (cluster, node) = (identity.cluster, identity.node);
     let (data_endpoint, data_credentials) = (endpoint(config.data_address()), credentials.clone());
     let whole = NodeSettings {
@@ -177,8 +176,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         // Not sooner: a limit that is too low to start with needs a person.
         weft_store::end_when_out_of_descriptors(restart_without_descriptors);
         let registrations = disks.registrations();
-        let may_shard = used.is_some_and(|used| used.blocking_recv().is_ok_and(|used| used >= FeatureLevel::SHARDS));
-        let count = if may_shard { settings.config.data_threads } else { 1 };
+        let count = settings.config.data_threads;
         let mut threads = Vec::new();
         let shards = disks.split(count).into_iter().zip(for_data).zip(data_status);
         for (((disks, for_data), status), shard) in shards.zip((0..).map(ShardIndex)) {
@@ -207,7 +205,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         drop(opened.send(told));
         threads
     })?;
-    let data = DataSide { shards: Shards { queues, status }, features, from_data, opened: opening };
+    let data = DataSide { shards: Shards { queues, status }, from_data, opened: opening };
     let control = ControlConfig {
         layout: layout.clone(),
         identity,

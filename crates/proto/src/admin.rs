@@ -316,7 +316,7 @@ pub enum AdminReply {
     Holdings(Holdings),
     /// `None` while the check runs.
     Check(Option<CheckReport>),
-    /// In the place of `Events`, for a caller that knows [`weft_types::FeatureLevel::TYPED_EVENTS`].
+    /// The answer to `Events`.
     TypedEvents(Vec<TypedEvent>),
     Verified(Verified),
     Scrub(Vec<ReplicaScrub>),

@@ -2,11 +2,10 @@
 //!
 //! Any node accepts these; one that does not lead the metadata group answers `NotLeader` with what it knows.
 
-use crate::admin::{AdminRequest, DryRun};
+use crate::admin::AdminRequest;
 use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
 use crate::programs::{Process, Program};
-use crate::scrub::ScrubAction;
 use crate::sickness::Vitals;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -163,7 +162,7 @@ pub enum ControlRequest {
         session: SessionId,
         version: NamesVersion,
     },
-    /// As `Note`, with its kind. Only for a node that knows [`weft_types::FeatureLevel::TYPED_EVENTS`].
+    /// As `Note`, with its kind.
     Event {
         node: NodeId,
         kind: EventKind,
@@ -176,7 +175,7 @@ pub enum ControlRequest {
         detected: Detected,
         label: Option<DeviceClass>,
     },
-    /// As `Heartbeat`. Only where the cluster uses [`FeatureLevel::QUARANTINE`].
+    /// As `Heartbeat`.
     HeartbeatWithVitals(NodeHeartbeat, Vitals),
     /// The caller cannot reach the leader, and asks this node to pass the request on.
     Relay(Box<ControlRequest>),
@@ -229,7 +228,7 @@ pub enum ControlRequest {
         process: Process,
         program: Program,
     },
-    /// As `SurrenderLease`, from a node that was told to stop. Only where the cluster uses [`FeatureLevel::SAFEGUARDS`].
+    /// As `SurrenderLease`, from a node that was told to stop.
     StoppedCleanly {
         node: NodeId,
         incarnation: Incarnation,
@@ -277,25 +276,11 @@ pub struct SessionLife {
 }
 
 impl ControlRequest {
-    /// What a node has to know to decode the request, where no older form of it exists.
+    /// What a node has to know to decode the request.
     #[must_use]
     pub const fn needs(&self) -> FeatureLevel {
         match self {
-            Self::Query { query: Query::Deleted(_), .. }
-            | Self::Admin(AdminRequest::Provision(crate::provisioning::ProvisioningChange::SetTrash { .. })) => {
-                FeatureLevel::TRASH
-            }
-            Self::Report(_)
-            | Self::Admin(AdminRequest::Upkeep)
-            | Self::Query { query: Query::JobSettings { .. } | Query::PurgedBeside { .. }, .. } => {
-                FeatureLevel::LONG_HISTORY
-            }
-            Self::Mutate { mutation, .. } if mutation.needs_long_history() => FeatureLevel::LONG_HISTORY,
-            Self::Relay(request) | Self::OnBehalf { request, .. }
-                if request.needs().0 >= FeatureLevel::LONG_HISTORY.0 =>
-            {
-                request.needs()
-            }
+            Self::Relay(request) | Self::OnBehalf { request, .. } => request.needs(),
             Self::Query { query: Query::LockHistory { .. }, .. } => FeatureLevel::LOCK_HISTORY,
             Self::Query { query: Query::Writers { .. } | Query::SlowDisks, .. }
             | Self::TrashWanted { .. }
@@ -304,55 +289,11 @@ impl ControlRequest {
                 | AdminRequest::ContestedImages
                 | AdminRequest::MeasureDisk { .. },
             ) => FeatureLevel::SAFE_DEFAULTS,
-            Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
-            Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
-            Self::Query { query: Query::LockingServices { .. } | Query::UnlockedImages, .. } => {
-                FeatureLevel::SILENT_GUESTS
-            }
-            Self::DescribeDisk { .. }
-            | Self::Query { query: Query::Quota, .. }
-            | Self::Admin(
-                AdminRequest::Provisioning
-                | AdminRequest::Provision(_)
-                | AdminRequest::AddDiskWith(_)
-                | AdminRequest::DryRun(DryRun::Provision(_) | DryRun::AddDiskWith(_)),
-            ) => FeatureLevel::PROVISIONING,
-            Self::Admin(AdminRequest::SetFailureDomain { .. } | AdminRequest::PendingRebuilds) => {
-                FeatureLevel::NODE_DESCRIPTIONS
-            }
-            Self::HeartbeatWithVitals(..) | Self::Admin(AdminRequest::Sickness | AdminRequest::Readmit { .. }) => {
-                FeatureLevel::QUARANTINE
-            }
-            Self::Relay(request) | Self::OnBehalf { request, .. }
-                if matches!(**request, Self::TellWaits { .. } | Self::Admin(AdminRequest::Waits)) =>
-            {
-                FeatureLevel::WAIT_REASONS
-            }
-            Self::Relay(_) | Self::OnBehalf { .. } | Self::Unreached { .. } => FeatureLevel::RELAYS,
-            Self::SessionLives { .. } | Self::EvictSilent { .. } | Self::Restarted { .. } | Self::HostEvent { .. } => {
-                FeatureLevel::HIGH_AVAILABILITY
-            }
-            Self::SpareSilent { .. } | Self::FencedMounts | Self::Query { query: Query::LockHolder { .. }, .. } => {
-                FeatureLevel::SPARED_SESSIONS
-            }
-            Self::Running { .. } | Self::Admin(AdminRequest::Programs | AdminRequest::Describe) => {
-                FeatureLevel::PROGRAMS
-            }
-            Self::Admin(
-                AdminRequest::Digest { .. }
-                | AdminRequest::Scrub { action: ScrubAction::Cancel | ScrubAction::Cancelled, .. },
-            ) => FeatureLevel::COST_BY_CHANGE,
-            Self::Query { query: Query::Directories { .. }, .. } => FeatureLevel::PROGRAMS,
-            Self::StoppedCleanly { .. }
-            | Self::Admin(AdminRequest::SetQuarantine { .. } | AdminRequest::QuarantineSetting) => {
-                FeatureLevel::SAFEGUARDS
-            }
-            Self::TellWaits { .. } | Self::Admin(AdminRequest::Waits) => FeatureLevel::WAIT_REASONS,
-            _ => FeatureLevel(0),
+            _ => FeatureLevel::OLDEST_PEER,
         }
     }
 
-    /// The request as every release knows it, and who wants a lease with its answer.
+    /// The plain request, and who wants a lease with its answer.
     #[must_use]
     pub fn without_lease(self) -> (Self, Option<Tenant>) {
         let Self::Leased { tenant, volume, request } = self else { return (self, None) };
@@ -572,8 +513,7 @@ pub enum ControlReply {
     },
     SessionLives(Vec<SessionLife>),
     FencedMounts(Vec<FencedMount>),
-    /// To `AskSize` of a reader that knows [`FeatureLevel::SILENT_GUESTS`]: the holder is silent, and its writes have reached this size in
-    /// the placement groups. One of them may yet fail.
+    /// To `AskSize` of a reader: the holder is silent, and its writes have reached this size in the placement groups. One of them may yet fail.
     SizeReached(ToldSize),
 }
 

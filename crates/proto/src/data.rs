@@ -51,16 +51,14 @@ pub enum DataRequest {
     Again(AgainRequest),
     /// Everything that the session had to send again has been answered.
     SentAll(SentAllRequest),
-    /// A read, a change or a question about an object that lies on others. This and the next two only where the cluster uses
-    /// [`weft_types::FeatureLevel::SNAPSHOTS`].
+    /// A read, a change or a question about an object that lies on others.
     Layered {
         lineage: Lineage,
         request: Box<DataRequest>,
     },
     Survey(SurveyRequest),
     Tidy(TidyRequest),
-    /// Which data thread of the node has which disk. This and those after it only to a node that knows
-    /// [`weft_types::FeatureLevel::SHARDS`].
+    /// Which data thread of the node has which disk.
     Shards,
     /// How the guests of a mount fare. Answered by `Done`.
     Feedback {
@@ -68,28 +66,23 @@ pub enum DataRequest {
         feedback: Feedback,
     },
     Scrub(ScrubRequest),
-    /// `Write`, or `Layered` with it if the lineage has layers. Payload: the bytes as one zstd frame. Only to a node that knows
-    /// [`weft_types::FeatureLevel::COMPRESSED_WRITES`].
+    /// `Write`, or `Layered` with it if the lineage has layers. Payload: the bytes as one zstd frame.
     CompressedWrite {
         lineage: Lineage,
         write: WriteRequest,
     },
-    /// The client cannot reach the primary, and asks this node to pass the request on. Only to a node that knows
-    /// [`weft_types::FeatureLevel::RELAYS`].
+    /// The client cannot reach the primary, and asks this node to pass the request on.
     Relay(Box<DataRequest>),
-    /// As a read of a whole chunk, but the answer's payload is its [`weft_types::block_table::BlockTable`]. This and the next one only
-    /// where the cluster uses [`weft_types::FeatureLevel::LOCAL_READS`].
+    /// As a read of a whole chunk, but the answer's payload is its [`weft_types::block_table::BlockTable`].
     Table(ReadRequest),
     /// For a node on the client's own machine, whether it is the primary or not. Answered by `Done` when the file was passed.
     OpenChunk(OpenChunkRequest),
-    /// One page of the space that the group's objects take, from this one on. Only where the cluster uses
-    /// [`weft_types::FeatureLevel::PROGRAMS`].
+    /// One page of the space that the group's objects take, from this one on.
     Allocation {
         pg: PgId,
         map_version: MapVersion,
         from: ObjectId,
     },
-    /// Only where the cluster uses [`weft_types::FeatureLevel::COST_BY_CHANGE`].
     ListChunks(ListRequest),
 }
 

@@ -121,7 +121,6 @@ fn decoders_of_messages_keep_their_rules_whatever_the_bytes_are() {
             Decoder { name: "frames", run: frames, examples: streams, limit_bytes: frames_limit_bytes, cost: 2 },
             Decoder::of::<ControlRequest>("control-request"),
             Decoder::of::<ControlReply>("control-reply"),
-            Decoder::of::<crate::protocol4::ControlReply>("control-reply-4"),
             Decoder::of::<DataRequest>("data-request"),
             Decoder::of::<Result<DataReply, DataError>>("data-reply"),
             Decoder::of::<Refusal>("refusal"),

@@ -3,10 +3,9 @@
 //! Its first eight bytes (`WEFT`, version) are the same in every version for ever, so that a refusal can name both.
 
 use crate::PROTOCOL_VERSION;
-use crate::Protocol;
 use crate::frame::{FrameError, decode_header};
 use serde::{Deserialize, Serialize};
-use weft_types::{ClusterId, Incarnation, NodeId, SessionId};
+use weft_types::{ClusterId, FeatureLevel, Incarnation, NodeId, SessionId};
 
 const MAGIC: [u8; 4] = *b"WEFT";
 
@@ -44,6 +43,12 @@ pub enum HelloError {
         "this side speaks protocol version {ours} and the peer version {theirs}: run the same release of weft on both"
     )]
     OtherVersion { ours: u32, theirs: u32 },
+    /// Both programs show this text.
+    #[error(
+        "one side runs a release before 0.4.0 (feature level {0}): upgrade it and mount again; \
+         a cluster of such a release upgrades through 0.4.0, or with everything stopped"
+    )]
+    TooOld(FeatureLevel),
     #[error("the peer does not speak the Weft protocol")]
     NotWeft,
     #[error(transparent)]
@@ -70,23 +75,17 @@ pub fn encode_hello_as<T: Serialize>(version: u32, body: &T) -> Vec<u8> {
 /// # Errors
 /// When the bytes are no hello, or one of a version that this release does not speak.
 pub fn decode_hello<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, HelloError> {
-    Ok(decode_header(split_hello(bytes)?.1)?)
+    Ok(decode_header(body_of(bytes)?)?)
 }
 
-/// The protocol of a hello, and so of its answer. What this release does not speak, it refuses in its own protocol.
-#[must_use]
-pub fn protocol_of(bytes: &[u8]) -> Protocol {
-    split_hello(bytes).map_or(Protocol::V5, |(protocol, _)| protocol)
-}
-
-fn split_hello(bytes: &[u8]) -> Result<(Protocol, &[u8]), HelloError> {
+fn body_of(bytes: &[u8]) -> Result<&[u8], HelloError> {
     let (magic, rest) = bytes.split_at_checked(4).ok_or(HelloError::NotWeft)?;
     let (version, body) = rest.split_at_checked(4).ok_or(HelloError::NotWeft)?;
     if magic != MAGIC {
         return Err(HelloError::NotWeft);
     }
     let theirs = u32::from_le_bytes([version[0], version[1], version[2], version[3]]);
-    Ok((Protocol::of_version(theirs).ok_or(HelloError::OtherVersion { ours: PROTOCOL_VERSION, theirs })?, body))
+    if theirs == PROTOCOL_VERSION { Ok(body) } else { Err(HelloError::OtherVersion { ours: PROTOCOL_VERSION, theirs }) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The names under which a volume keeps its schedules, replications and backups, and the state of their runs.
 //!
-//! Clients read and write them as extended attributes of the volume's root. From [`weft_types::FeatureLevel::LONG_HISTORY`] on they
-//! are records of their own, which neither count against the root's limits nor go into snapshots.
+//! Clients read and write them as extended attributes of the volume's root. They are records of their own, which neither count against the
+//! root's limits nor go into snapshots.
 
 const KINDS: [&str; 8] =
     ["schedule.", "replication.", "backup.", "since.", "trouble.", "unfrozen.", "busy.", "guest-states"];

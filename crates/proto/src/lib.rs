@@ -1,7 +1,7 @@
 //! Every message that crosses a process boundary, and the frame that carries it.
 //!
 //! Responsible for: the shapes of messages and the frame codec. All of them are versioned by [`PROTOCOL_VERSION`], which
-//! both ends state when a connection opens; peers of the version before are served by [`protocol4`], and others are refused by name.
+//! both ends state when a connection opens; a peer of another version is refused by name.
 //! Guarantees: decoding never panics and never allocates beyond the limits in `weft_types::limits`.
 //! Must not know: what anybody does on receipt of a message.
 
@@ -22,7 +22,6 @@ pub mod names;
 pub mod namespace;
 pub mod pins;
 pub mod programs;
-pub mod protocol4;
 pub mod provisioning;
 #[cfg(test)]
 mod released;
@@ -36,18 +35,4 @@ pub mod upkeep;
 pub mod waits;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.
-pub const PROTOCOL_VERSION: u32 = Protocol::V5 as u32;
-
-/// The versions that this release speaks: its own, and the one before (design 3.1).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protocol {
-    V4 = 4,
-    V5 = 5,
-}
-
-impl Protocol {
-    #[must_use]
-    pub fn of_version(version: u32) -> Option<Self> {
-        [Self::V4, Self::V5].into_iter().find(|protocol| *protocol as u32 == version)
-    }
-}
+pub const PROTOCOL_VERSION: u32 = 5;

@@ -1,6 +1,4 @@
 //! What a mount and the leader tell each other about the mount's cache of names and attributes (design 9.1).
-//!
-//! Only releases that know [`weft_types::FeatureLevel::NAME_LEASES`] understand it.
 
 use crate::namespace::{FileRecord, Mutation, Query};
 use serde::{Deserialize, Serialize};
@@ -56,10 +54,9 @@ pub enum Fact {
         name: Vec<u8>,
         inode: Option<InodeNumber>,
     },
-    /// The tenant has this file open, and no other session has. Only for a tenant that knows [`weft_types::FeatureLevel::READ_AHEAD`].
+    /// The tenant has this file open, and no other session has.
     Alone(InodeNumber),
-    /// The tenant has this file open, and no other session has had it open for writing since that version. This and the next one only for
-    /// a tenant that knows [`weft_types::FeatureLevel::LOCAL_READS`].
+    /// The tenant has this file open, and no other session has had it open for writing since that version.
     NoOtherWriter {
         inode: InodeNumber,
         since: NamesVersion,

@@ -5,7 +5,7 @@
 
 use crate::control::ToldSize;
 use crate::names::NamesVersion;
-use crate::snapshots::{HoldState, OwnLayers, SealInto, Snapshot, SnapshotChange};
+use crate::snapshots::{HoldState, OwnLayers, Snapshot, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use weft_types::{
     Attributes, FileKind, HoldId, InodeNumber, Lineage, LockKind, LockOwner, LockRange, ObjectId, RequestNumber,
@@ -70,8 +70,7 @@ pub enum RenameMode {
     NoReplace,
     /// RENAME_EXCHANGE
     Exchange,
-    /// RENAME_WHITEOUT: where the name was a device 0/0 stays, by which overlayfs knows that the file of the layer below is gone. This and the
-    /// next only where the cluster uses [`weft_types::FeatureLevel::LAYERS`].
+    /// RENAME_WHITEOUT: where the name was a device 0/0 stays, by which overlayfs knows that the file of the layer below is gone.
     Cover,
     /// RENAME_WHITEOUT and RENAME_NOREPLACE
     CoverNoReplace,
@@ -113,12 +112,11 @@ pub enum NewInode {
     Device { kind: FileKind, device: u32 },
 }
 
-/// In the place of a name: an open regular file is made that no directory lists, and that may get a name by `Link`. Only where the cluster uses
-/// [`weft_types::FeatureLevel::LAYERS`]; elsewhere it is refused like any other word that is no name.
+/// In the place of a name: an open regular file is made that no directory lists, and that may get a name by `Link`.
 pub const NO_NAME: &[u8] = b"/";
 
-/// In the place of the time of a `CommitSize` that gives room back: nothing was written since the last commit, and the times stay. Only where the
-/// cluster uses [`weft_types::FeatureLevel::TIMES_AT_REST`]; elsewhere they move. The time of a write is always told with `To`.
+/// In the place of the time of a `CommitSize` that gives room back: nothing was written since the last commit, and the times stay. The time of
+/// a write is always told with `To`.
 pub const NOT_WRITTEN: TimeChange = TimeChange::Now;
 
 /// Mutations. Names are bytes without `/` and NUL.
@@ -257,13 +255,6 @@ impl Mutation {
         }
     }
 
-    /// Whether only a cluster that uses [`weft_types::FeatureLevel::LONG_HISTORY`] knows it.
-    #[must_use]
-    pub const fn needs_long_history(&self) -> bool {
-        let Self::Snapshots(SnapshotChange::Hold { into, .. }) = self else { return false };
-        !matches!(into, SealInto::Snapshot(_) | SealInto::Clone(_))
-    }
-
     /// Whether a session that may only read may ask for it: what it has open, and locks that keep no reader out.
     #[must_use]
     pub const fn is_of_reader(&self) -> bool {
@@ -399,44 +390,39 @@ pub enum Query {
     Snapshots {
         after: String,
     },
-    /// What decides how much space the deletion of a snapshot's file would free. Answer: `OwnLayers`. Only for a node that knows
-    /// [`weft_types::FeatureLevel::BOUNDED_LAYERS`].
+    /// What decides how much space the deletion of a snapshot's file would free. Answer: `OwnLayers`.
     OwnLayers {
         inode: InodeNumber,
     },
-    /// Answer: `Quota`. Only for a node that knows [`weft_types::FeatureLevel::PROVISIONING`].
+    /// Answer: `Quota`.
     Quota,
     /// As `LockConflict` with an exclusive lock, for a caller that takes none: the lock of a silent session counts, and that session is not
-    /// evicted for it. Only for a node that knows [`weft_types::FeatureLevel::SPARED_SESSIONS`].
+    /// evicted for it.
     LockHolder {
         inode: InodeNumber,
         session: SessionId,
         owner: LockOwner,
         range: LockRange,
     },
-    /// One page of the entries of several directories. A directory that is gone has none. Answer: `Directories`; `NotSupported` unless the
-    /// cluster uses [`weft_types::FeatureLevel::PROGRAMS`].
+    /// One page of the entries of several directories. A directory that is gone has none. Answer: `Directories`.
     Directories {
         from: Vec<DirectoryCursor>,
         detail: WantedDetail,
     },
-    /// Answer: `Deleted`; `NotSupported` unless the cluster uses [`weft_types::FeatureLevel::TRASH`].
+    /// Answer: `Deleted`.
     Deleted(crate::trash::WantedFiles),
-    /// Answer: `WriteLock`, also for a session that has ended; `NotSupported` unless the cluster uses
-    /// [`weft_types::FeatureLevel::GUEST_WRITERS`].
+    /// Answer: `WriteLock`, also for a session that has ended.
     WriteLock {
         inode: InodeNumber,
         session: SessionId,
     },
-    /// The gateway services that have a lock on the file. Answer: `Sessions`. Only for a node that knows
-    /// [`weft_types::FeatureLevel::SILENT_GUESTS`].
+    /// The gateway services that have a lock on the file. Answer: `Sessions`.
     LockingServices {
         inode: InodeNumber,
     },
     /// The files of a disk's size that a mount has open for writing without any lock. Answer: `Inodes`. Only for such a node too.
     UnlockedImages,
-    /// The next settings of jobs whose names begin with `prefix`. Answer: `JobSettings`, empty at the end. This and the next are
-    /// `NotSupported` unless the cluster uses [`weft_types::FeatureLevel::LONG_HISTORY`].
+    /// The next settings of jobs whose names begin with `prefix`. Answer: `JobSettings`, empty at the end.
     JobSettings {
         prefix: Vec<u8>,
         after: Vec<u8>,

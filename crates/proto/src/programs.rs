@@ -1,6 +1,4 @@
 //! Which program each process of a cluster runs, and the settings with which a node runs.
-//!
-//! Only for a node that knows [`weft_types::FeatureLevel::PROGRAMS`].
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,6 +1,4 @@
 //! Device classes, placement policies and quotas as administrators read and change them (decision 0063).
-//!
-//! Only for a node that knows [`weft_types::FeatureLevel::PROVISIONING`].
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,7 +41,7 @@ pub enum ProvisioningChange {
     },
     CreateVolume(NewVolume),
     ChangeVolume(VolumeChange),
-    /// 0 turns the trash off and empties it. Only with [`weft_types::FeatureLevel::TRASH`].
+    /// 0 turns the trash off and empties it.
     SetTrash {
         name: String,
         keep_seconds: u64,

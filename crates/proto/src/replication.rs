@@ -164,12 +164,11 @@ pub enum Message {
     Withdrawn {
         epoch: Epoch,
     },
-    /// To a primary's node, about the sender's whole disk: leave so much time between writes to it. Holds for a second. Only at
-    /// [`weft_types::FeatureLevel::EXTERNAL_JOURNALS`].
+    /// To a primary's node, about the sender's whole disk: leave so much time between writes to it. Holds for a second.
     JournalPressure {
         spacing_us: u32,
     },
-    /// Member: my disk has lost the hashes of some blocks of these chunks. Only at [`weft_types::FeatureLevel::REWRITES`].
+    /// Member: my disk has lost the hashes of some blocks of these chunks.
     LostHashes {
         epoch: Epoch,
         chunks: Vec<ChunkId>,
@@ -213,8 +212,7 @@ pub enum SyncWish {
     Later,
     /// Somebody waits for these entries to be durable.
     Now,
-    /// As `Now`, and no client waits for less, so the secondary reports only after the sync. Needs
-    /// [`weft_types::FeatureLevel::SINGLE_REPORTS`].
+    /// As `Now`, and no client waits for less, so the secondary reports only after the sync.
     BeforeReport,
 }
 

@@ -21,8 +21,7 @@ pub enum ScrubStep {
     Outvoted { chunks: Vec<ChunkId> },
     /// The replica is about to become the primary, and compares the group then.
     Compare { trust: Option<DiskId> },
-    /// The replica saves this chunk aside, if its disk has space for `chunks_left` of them. This step and the following ones need
-    /// `FeatureLevel::SAVED_REPAIRS`.
+    /// The replica saves this chunk aside, if its disk has space for `chunks_left` of them.
     Save { chunk: ChunkId, chunks_left: u64 },
     /// As `Outvoted`, when the replica has saved all that the resync overwrites. It is wrong in so many chunks.
     Withdraw { chunks: u64 },
@@ -70,7 +69,7 @@ pub enum ScrubAction {
     },
     /// As `Status`, of only those primaries whose last comparison ended at this obstacle.
     StoppedBy(Obstacle),
-    /// Leaves the rest to the regular scrub. Only with [`weft_types::FeatureLevel::COST_BY_CHANGE`].
+    /// Leaves the rest to the regular scrub.
     Cancel,
     /// As `Status`, of only those replicas whose last scrub on request was cancelled. Of the same level.
     Cancelled,

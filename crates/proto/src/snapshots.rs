@@ -1,6 +1,4 @@
 //! Snapshots and clones, as a client asks the metadata group for them (design 8).
-//!
-//! All of it is understood only where the cluster uses [`weft_types::FeatureLevel::SNAPSHOTS`].
 
 use serde::{Deserialize, Serialize};
 use weft_types::{EventKind, HoldId, InodeNumber, Lineage, ObjectId, Reach, SnapshotId, Timestamp};
@@ -70,8 +68,7 @@ pub struct NewName {
 pub enum SealInto {
     Snapshot(NewSnapshot),
     Clone(NewName),
-    /// As `Snapshot`, without the files that can have no further layer. Only for `SealInSteps`. This and the following ones need
-    /// [`weft_types::FeatureLevel::LONG_HISTORY`].
+    /// As `Snapshot`, without the files that can have no further layer. Only for `SealInSteps`.
     PartialSnapshot(NewSnapshot),
     /// Makes two files: `view` has the contents of the held one, and `flat` is as long and empty (design 8.7).
     BeginFlatten {
@@ -135,14 +132,13 @@ pub enum SnapshotChange {
     Note {
         what: String,
     },
-    /// As `Note`, with its kind. Only for a node that knows [`weft_types::FeatureLevel::TYPED_EVENTS`].
+    /// As `Note`, with its kind.
     Event {
         kind: EventKind,
         what: String,
     },
-    /// As `Seal`, but the first one seals only the files that are open, which ends the pause. Each further one copies some of the other
-    /// names. Answer: `Done` while names are left, then as `Seal`; `Stale` too if the leader has copied the last ones. Only where the
-    /// cluster uses [`weft_types::FeatureLevel::PROGRAMS`].
+    /// As `Seal`, but the first one seals only the files that are open, which ends the pause. Each further one copies some of the other names.
+    /// Answer: `Done` while names are left, then as `Seal`; `Stale` too if the leader has copied the last ones.
     SealInSteps {
         hold: HoldId,
     },

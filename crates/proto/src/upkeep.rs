@@ -1,6 +1,4 @@
 //! What goes wrong with age or in silence, as the metadata leader knows it: limits that are near, and routine work that is overdue (design 20).
-//!
-//! Only for a node that knows [`weft_types::FeatureLevel::LONG_HISTORY`].
 
 use crate::programs::Process;
 use serde::{Deserialize, Serialize};

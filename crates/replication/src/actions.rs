@@ -128,15 +128,13 @@ pub enum Report {
     ResyncBegan { disk: DiskId, from: LogPosition, chunks: u64 },
     #[error("resync of {disk} is complete: {bytes_copied} bytes copied")]
     ResyncComplete { disk: DiskId, bytes_copied: u64 },
-    #[error("no member without loss is left to wait for: going on from the log that ends at {end}")]
+    #[error("only unclean replicas are left: continuing from the log that ends at {end}")]
     LossAccepted { end: LogPosition },
     #[error("block {block} of chunk {chunk} did not verify and was repaired from {from}")]
     Repaired { chunk: ChunkId, block: BlockIndex, from: DiskId },
-    #[error("block {block} of chunk {chunk} does not verify and no other member has a good copy")]
+    #[error("block {block} of chunk {chunk} does not verify and no other replica has a good copy")]
     Unrepairable { chunk: ChunkId, block: BlockIndex },
-    #[error(
-        "{sessions} sessions did not send again in time what they wrote before the loss: they hear of it at their next flush"
-    )]
+    #[error("{sessions} sessions did not replay their unsynced writes in time: their next flush fails")]
     SessionsLate { sessions: usize },
     #[error("damaged data arrived from {from} and was refused")]
     DamagedOnTheWay { from: DiskId },

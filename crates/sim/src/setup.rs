@@ -1,7 +1,6 @@
 //! Builds the healthy cluster with which every run starts: nodes, a volume and clients.
 
 use crate::cluster::node::{CLUSTER, SimNode, control_address, data_address, process, random_clock};
-use crate::cluster::versions::PROTOCOL_4;
 use crate::cluster::{links, metadata, node, second_network};
 use crate::failure::Oracle;
 use crate::faults::{disk_space, provisioning};
@@ -15,6 +14,7 @@ use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
+use weft_meta::replay;
 use weft_proto::provisioning::ProvisioningChange;
 use weft_store::{DeviceSpeed, Geometry, NewFormat, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
@@ -25,12 +25,6 @@ const TRASH_SECONDS: u64 = 2;
 /// A healthy cluster with a volume and clients.
 pub fn build(world: &mut World, options: &Options) {
     let mix = world.mix;
-    if mix.earlier_release == Some(PROTOCOL_4) {
-        let mut pages = world.oracles.ledger.open();
-        (pages.began_with_protocol_4, pages.graces_since) = (true, u64::MAX);
-    } else if mix.earlier_release.is_some() {
-        metadata::apply_unlogged(world, weft_meta::earlier::BEGIN_PROTOCOL_5);
-    }
     if mix.slow_message_ms >= SLOW_NETWORK_MS {
         world.mix.slow_message_percent = 0;
     }
@@ -181,7 +175,7 @@ fn disable_balancing(world: &mut World) {
 /// Sets the level that a real cluster reaches in its first seconds, or the lower one of the seed.
 fn set_feature_level(world: &mut World) {
     let known_by = world.cluster.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
-    let up_to = if world.mix.name_leases { FeatureLevel::KNOWN } else { FeatureLevel::REPLICA_COUNTS };
+    let up_to = if world.mix.name_leases { FeatureLevel::KNOWN } else { replay::REPLICA_COUNTS };
     metadata::apply_unlogged(
         world,
         Command::UseFeatures { up_to: world.mix.earlier_release.unwrap_or(up_to), known_by },

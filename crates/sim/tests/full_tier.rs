@@ -130,7 +130,7 @@ fn a_cluster_grows_to_twenty_four_boxes_loses_a_rack_and_is_level_again() {
 }
 
 /// Some of what each range of seeds has to count.
-const EXERCISED: [&str; 36] = [
+const EXERCISED: [&str; 35] = [
     "processes killed",
     "power cuts",
     "nodes isolated",
@@ -165,7 +165,6 @@ const EXERCISED: [&str; 36] = [
     "flushes of a file in all groups",
     "disks taken out",
     "upgrades taken back",
-    "snapshots refused before the upgrade",
     "levels raised under faults",
 ];
 

@@ -20,7 +20,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use weft_proto::Protocol;
 use weft_proto::frame::{FrameKind, Refusal, Service};
 use weft_proto::hello::Hello;
 use weft_types::limits::{MAX_QUEUED_REPLY_BYTES, MAX_REQUESTS_PER_CONNECTION};
@@ -100,7 +99,6 @@ struct Shared {
     session_owner: SessionOwner,
     hello: Hello,
     features: FeatureLevel,
-    protocol: Protocol,
     address: Option<SocketAddr>,
     handler: Rc<dyn Handler>,
     lane: Box<dyn LaneControl>,
@@ -171,12 +169,6 @@ impl Connection {
     #[must_use]
     pub fn features(&self) -> FeatureLevel {
         self.0.features
-    }
-
-    /// What is spoken on this connection.
-    #[must_use]
-    pub fn protocol(&self) -> Protocol {
-        self.0.protocol
     }
 
     #[must_use]
@@ -368,7 +360,7 @@ impl Connection {
 // For the tasks that carry the connection.
 impl Connection {
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { side, identity, keys, issuer, hello, features, protocol, address, handler, lane } = parts;
+        let Parts { side, identity, keys, issuer, hello, features, address, handler, lane } = parts;
         Self(Rc::new(Shared {
             side,
             session_owner: identity.session_owner(),
@@ -377,7 +369,6 @@ impl Connection {
             issuer,
             hello,
             features,
-            protocol,
             address,
             handler,
             lane,
@@ -503,7 +494,6 @@ pub(crate) struct Parts {
     pub(crate) issuer: AuthorityId,
     pub(crate) hello: Hello,
     pub(crate) features: FeatureLevel,
-    pub(crate) protocol: Protocol,
     pub(crate) address: Option<SocketAddr>,
     pub(crate) handler: Rc<dyn Handler>,
     pub(crate) lane: Box<dyn LaneControl>,

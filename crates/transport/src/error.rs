@@ -19,9 +19,6 @@ pub enum ConnectError {
     Refused(String),
     #[error(transparent)]
     Hello(#[from] HelloError),
-    /// It takes a hello of its own protocol on another connection.
-    #[error("the peer speaks only protocol 4")]
-    EarlierProtocol,
     #[error("expected {expected} there and found {found}")]
     WrongPeer { expected: String, found: String },
     #[error("the peer is of another cluster")]

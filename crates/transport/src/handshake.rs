@@ -7,16 +7,15 @@ use crate::lane::{Channel, Lane, LaneStatistics, Sink, Source};
 use crate::reader::{FrameStream, read_loop};
 use bytes::Bytes;
 use std::rc::Rc;
-use weft_proto::Protocol;
 use weft_proto::frame::{Frame, FrameKind, Service};
-use weft_proto::hello::{Hello, HelloReply, decode_hello, encode_hello_as, protocol_of};
+use weft_proto::hello::{Hello, HelloError, HelloReply, decode_hello, encode_hello};
 use weft_types::FeatureLevel;
 
 /// What this side knows stands where later frames have their number. Releases that knew no features wrote zero there, and read nothing.
-const KNOWN: u64 = FeatureLevel::KNOWN.0 as u64;
+pub(crate) const KNOWN: u64 = FeatureLevel::KNOWN.0 as u64;
 
-/// Whom a hello introduces, what it knows, and what is spoken with it.
-type Introduced = (Hello, FeatureLevel, Protocol);
+/// Whom a hello introduces, and its feature level.
+type Introduced = (Hello, FeatureLevel);
 
 /// The two halves of a channel.
 struct Streams<L: Lane> {
@@ -39,11 +38,11 @@ impl<L: Lane> LaneControl for LaneHandle<L> {
 /// The dialing side. `expect`, if given, is who has to be at the other end.
 pub(crate) async fn dial<L: Lane>(
     lane: L,
-    (hello, protocol): (Hello, Protocol),
+    hello: Hello,
     expect: Option<&PeerRole>,
     handler: Rc<dyn Handler>,
 ) -> Result<Connection, ConnectError> {
-    let result = dial_streams(&lane, (hello, protocol), expect).await;
+    let result = dial_streams(&lane, hello, expect).await;
     match result {
         Ok((theirs, streams)) => Ok(start(lane, Side::Dialed, theirs, streams, handler)),
         Err(error) => {
@@ -55,32 +54,28 @@ pub(crate) async fn dial<L: Lane>(
 
 async fn dial_streams<L: Lane>(
     lane: &L,
-    (hello, protocol): (Hello, Protocol),
+    hello: Hello,
     expect: Option<&PeerRole>,
 ) -> Result<(Introduced, Vec<Streams<L>>), ConnectError> {
     check_identity(lane.peer(), hello.cluster, expect)?;
-    let mut first = open_stream(lane, FrameKind::Hello, KNOWN, encode_hello_as(protocol as u32, &hello)).await?;
+    let mut first = open_stream(lane, FrameKind::Hello, KNOWN, encode_hello(&hello)).await?;
     let frame = next_frame(&mut first.frames, FrameKind::HelloReply).await?;
     let theirs = match decode_hello(&frame.payload)? {
         HelloReply::Welcome(theirs) => theirs,
-        HelloReply::Refused(_) if (protocol, protocol_of(&frame.payload)) == (Protocol::V5, Protocol::V4) => {
-            return Err(ConnectError::EarlierProtocol);
-        }
         HelloReply::Refused(why) => return Err(ConnectError::Refused(why)),
     };
     check_hello(lane.peer(), &theirs)?;
+    let theirs = introduced(theirs, &frame)?;
     let mut streams = vec![first];
     for channel in &Channel::ALL[1..] {
         streams.push(open_stream(lane, FrameKind::Channel, *channel as u64, Vec::new()).await?);
     }
-    Ok((introduced(theirs, &frame), streams))
+    Ok((theirs, streams))
 }
 
-fn introduced(hello: Hello, frame: &Frame) -> Introduced {
+fn introduced(hello: Hello, frame: &Frame) -> Result<Introduced, HelloError> {
     let features = FeatureLevel(u8::try_from(frame.correlation).unwrap_or(u8::MAX));
-    // A peer can be upgraded between a refusal and the second hello. Whoever knows a feature speaks protocol 5.
-    let protocol = if features > FeatureLevel(0) { Protocol::V5 } else { protocol_of(&frame.payload) };
-    (hello, features, protocol)
+    if features < FeatureLevel::OLDEST_PEER { Err(HelloError::TooOld(features)) } else { Ok((hello, features)) }
 }
 
 /// The accepting side.
@@ -103,23 +98,22 @@ async fn accept_streams<L: Lane>(lane: &L, hello: Hello) -> Result<(Introduced, 
     let (mut sink, source) = lane.accept().await.map_err(ConnectError::Closed)?;
     let mut frames = FrameStream::new(source);
     let frame = next_frame(&mut frames, FrameKind::Hello).await?;
-    let version = protocol_of(&frame.payload) as u32;
     let checked = decode_hello::<Hello>(&frame.payload).map_err(ConnectError::from).and_then(|theirs| {
         check_identity(lane.peer(), hello.cluster, None)?;
         check_hello(lane.peer(), &theirs)?;
-        Ok(introduced(theirs, &frame))
+        Ok(introduced(theirs, &frame)?)
     });
     let theirs = match checked {
         Ok(theirs) => theirs,
         Err(error) => {
-            let refusal = encode_hello_as(version, &HelloReply::Refused(error.to_string()));
+            let refusal = encode_hello(&HelloReply::Refused(error.to_string()));
             write_frame(&mut sink, FrameKind::HelloReply, 0, refusal).await?;
             // Give the refusal time to arrive: closing at once would throw it away. The peer closes when it has it.
             let _ = tokio::time::timeout(REFUSAL_LINGER, frames.next()).await;
             return Err(error);
         }
     };
-    write_frame(&mut sink, FrameKind::HelloReply, KNOWN, encode_hello_as(version, &HelloReply::Welcome(hello))).await?;
+    write_frame(&mut sink, FrameKind::HelloReply, KNOWN, encode_hello(&HelloReply::Welcome(hello))).await?;
     let mut streams = vec![Some(Streams { sink, frames }), None, None];
     for _ in 1..Channel::ALL.len() {
         let (sink, source) = lane.accept().await.map_err(ConnectError::Closed)?;
@@ -206,7 +200,7 @@ async fn next_frame<S: Source>(frames: &mut FrameStream<S>, kind: FrameKind) -> 
 fn start<L: Lane>(
     lane: L,
     side: Side,
-    (hello, features, protocol): Introduced,
+    (hello, features): Introduced,
     streams: Vec<Streams<L>>,
     handler: Rc<dyn Handler>,
 ) -> Connection {
@@ -218,7 +212,6 @@ fn start<L: Lane>(
         issuer: lane.issuer(),
         hello,
         features,
-        protocol,
         address: lane.remote_address(),
         handler: Rc::clone(&handler),
         lane: Box::new(LaneHandle(Rc::clone(&lane))),
@@ -256,6 +249,7 @@ mod tests {
     use crate::memory::pair;
     use crate::tests::rig::{client, client_hello, node, node_hello, run};
     use weft_proto::PROTOCOL_VERSION;
+    use weft_proto::hello::encode_hello_as;
 
     /// A release that does not exist.
     const OTHER: u32 = 77;
@@ -268,24 +262,29 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_of_protocol_4_is_welcomed_in_it_and_spoken_to_in_the_best_that_it_knows() {
+    fn a_program_before_the_last_release_is_refused_in_both_directions() {
         run(async {
-            for (features, spoken) in [(0, Protocol::V4), (KNOWN, Protocol::V5)] {
-                let (there, here) = pair(client(), node(1));
-                let dialing = async {
-                    let hello = encode_hello_as(4, &client_hello());
-                    let mut streams = vec![open_stream(&there, FrameKind::Hello, features, hello).await.unwrap()];
-                    let reply = next_frame(&mut streams[0].frames, FrameKind::HelloReply).await.unwrap();
-                    assert_eq!(reply.payload, encode_hello_as(4, &HelloReply::Welcome(node_hello(1))));
-                    for channel in &Channel::ALL[1..] {
-                        streams
-                            .push(open_stream(&there, FrameKind::Channel, *channel as u64, Vec::new()).await.unwrap());
-                    }
-                    streams
-                };
-                let (_streams, accepted) = tokio::join!(dialing, accept(here, node_hello(1), Rc::new(NoService)));
-                assert_eq!(accepted.unwrap().protocol(), spoken);
-            }
+            let features = u64::from(FeatureLevel::OLDEST_PEER.0) - 1;
+            let expected = HelloError::TooOld(FeatureLevel(29)).to_string();
+            let (there, here) = pair(client(), node(1));
+            let dialing = async {
+                let mut stream =
+                    open_stream(&there, FrameKind::Hello, features, encode_hello(&client_hello())).await.unwrap();
+                decode_hello(&next_frame(&mut stream.frames, FrameKind::HelloReply).await.unwrap().payload)
+            };
+            let (reply, accepted) = tokio::join!(dialing, accept(here, node_hello(1), Rc::new(NoService)));
+            assert_eq!(reply, Ok(HelloReply::Refused(expected.clone())));
+            assert!(accepted.is_err());
+
+            let (here, there) = pair(client(), node(1));
+            let accepting = async {
+                let (mut sink, _source) = there.accept().await.unwrap();
+                let welcome = encode_hello(&HelloReply::Welcome(node_hello(1)));
+                write_frame(&mut sink, FrameKind::HelloReply, features, welcome).await.unwrap();
+                there.closed().await
+            };
+            let (_, dialed) = tokio::join!(accepting, dial(here, client_hello(), None, Rc::new(NoService)));
+            assert_eq!(dialed.err().map(|error| error.to_string()), Some(expected));
         });
     }
 
@@ -320,8 +319,7 @@ mod tests {
                 // Held until the other side has read it.
                 there.closed().await
             };
-            let (_, dialed) =
-                tokio::join!(accepting, dial(here, (client_hello(), Protocol::V5), None, Rc::new(NoService)));
+            let (_, dialed) = tokio::join!(accepting, dial(here, client_hello(), None, Rc::new(NoService)));
             assert_eq!(dialed.err().map(|error| error.to_string()), Some(sentence()));
         });
     }

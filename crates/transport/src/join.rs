@@ -17,9 +17,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use weft_proto::Protocol;
 use weft_proto::admin::{JoinReply, JoinRequest};
-use weft_proto::hello::{HelloError, decode_hello, encode_hello_as, protocol_of};
+use weft_proto::hello::{HelloError, decode_hello, encode_hello};
 use weft_types::limits::{CONNECT_TIMEOUT, JOIN_TIMEOUT, MAX_JOIN_MESSAGE_BYTES, MAX_JOINS_IN_FLIGHT};
 use weft_types::{ClusterId, ErrorKind, NodeId};
 
@@ -132,7 +131,7 @@ async fn exchange(incoming: quinn::Incoming, handler: JoinHandler) -> Result<(),
         tracing::info!(%from, %why, "refused to let a process join");
         tokio::time::sleep(PAUSE_AFTER_REFUSAL).await;
     }
-    sink.write_all(&encode_hello_as(protocol_of(&bytes) as u32, &reply)).await.map_err(|e| text(&e))?;
+    sink.write_all(&encode_hello(&reply)).await.map_err(|e| text(&e))?;
     sink.finish().map_err(|e| text(&e))?;
     // The joining side closes when it has the reply.
     connection.closed().await;
@@ -200,19 +199,11 @@ pub async fn join(local_ip: IpAddr, token: &Token, who: &JoinAs) -> Result<Joine
         data_address: who.data_address,
         failure_domain: who.failure_domain.clone(),
     };
-    let encoded = |protocol: Protocol| {
-        let protocol_version = protocol as u32;
-        encode_hello_as(protocol_version, &JoinRequest { protocol_version, ..request.clone() })
-    };
+    let encoded = encode_hello(&request);
     let mut last = JoinError::NoAddress;
     for address in &token.addresses {
-        let mut answer = ask(local_ip, *address, token, &encoded(Protocol::V5)).await;
-        // Such a node has not read the request, so the token is still good.
-        if let Ok((Protocol::V4, _)) = answer {
-            answer = ask(local_ip, *address, token, &encoded(Protocol::V4)).await;
-        }
-        match answer {
-            Ok((_, reply)) => return accept_reply(reply, key, token),
+        match ask(local_ip, *address, token, &encoded).await {
+            Ok(reply) => return accept_reply(reply, key, token),
             Err(error) => last = error,
         }
     }
@@ -236,12 +227,7 @@ fn accept_reply(reply: JoinReply, key: MemberKey, token: &Token) -> Result<Joine
     }
 }
 
-async fn ask(
-    local_ip: IpAddr,
-    address: SocketAddr,
-    token: &Token,
-    request: &[u8],
-) -> Result<(Protocol, JoinReply), JoinError> {
+async fn ask(local_ip: IpAddr, address: SocketAddr, token: &Token, request: &[u8]) -> Result<JoinReply, JoinError> {
     let tls = |error: &dyn std::fmt::Display| BindError::Tls(error.to_string());
     let local = SocketAddr::new(local_ip, 0);
     let in_use = |source| BindError::Socket { address: local, source };
@@ -267,7 +253,7 @@ async fn ask(
         sink.write_all(request).await.map_err(|e| lane(&e))?;
         sink.finish().map_err(|e| lane(&e))?;
         let reply = source.read_to_end(MAX_JOIN_MESSAGE_BYTES).await.map_err(|e| lane(&e))?;
-        Ok((protocol_of(&reply), decode_hello::<JoinReply>(&reply)?))
+        Ok(decode_hello::<JoinReply>(&reply)?)
     };
     let after_ms = u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     let too_late = |_| Err(failed(ConnectError::TimedOut { address, after_ms }));

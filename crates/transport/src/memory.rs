@@ -206,7 +206,7 @@ pub struct End {
 pub async fn connect(dialing: End, accepting: End) -> Result<(Connection, Connection), ConnectError> {
     let (left, right) = pair(dialing.identity, accepting.identity);
     let accept = handshake::accept(right, accepting.hello, accepting.handler);
-    let dial = handshake::dial(left, (dialing.hello, weft_proto::Protocol::V5), None, dialing.handler);
+    let dial = handshake::dial(left, dialing.hello, None, dialing.handler);
     let (dialed, accepted) = tokio::join!(dial, accept);
     Ok((dialed?, accepted?))
 }

@@ -246,22 +246,7 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
-        if (self as u8) > Self::TrashPurged as u8 {
-            return features >= crate::FeatureLevel::SAFE_DEFAULTS;
-        }
-        if (self as u8) > Self::QuarantineSwitched as u8 {
-            return features >= crate::FeatureLevel::TRASH;
-        }
-        if (self as u8) > Self::ServiceFailedOver as u8 {
-            return features >= crate::FeatureLevel::SAFEGUARDS;
-        }
-        if (self as u8) > Self::QuarantineEnded as u8 {
-            return features >= crate::FeatureLevel::HIGH_AVAILABILITY;
-        }
-        if (self as u8) > Self::VolumeQuotaChanged as u8 {
-            return features >= crate::FeatureLevel::NODE_DESCRIPTIONS;
-        }
-        features >= crate::FeatureLevel::PROVISIONING || (self as u8) < Self::DiskTraitsChanged as u8
+        (self as u8) <= Self::TrashPurged as u8 || features >= crate::FeatureLevel::SAFE_DEFAULTS
     }
 
     /// Whether the event is about one placement group. A failure causes such an event in many groups at once.

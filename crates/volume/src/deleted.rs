@@ -10,7 +10,7 @@ impl Volume {
     /// The setting and the size of the trash.
     ///
     /// # Errors
-    /// `NotSupported` from a cluster of an earlier release; `TimedOut`.
+    /// `TimedOut`.
     pub async fn trash(&self) -> Result<Trash, ErrorKind> {
         self.ask(|session| async move { Ok(session.client.trash().await?.trash) }).await
     }

@@ -167,7 +167,7 @@ impl File {
     /// The other sessions that have the file open for writing, with or without a lock.
     ///
     /// # Errors
-    /// `NotSupported` from a cluster of an earlier release.
+    /// `TimedOut`.
     pub async fn other_writers(&self) -> Result<Vec<weft_proto::namespace::Writer>, ErrorKind> {
         self.ask(0, move |file| async move { file.other_writers().await }).await
     }

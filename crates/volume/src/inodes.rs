@@ -110,7 +110,7 @@ impl Volume {
     /// cost of a request for each.
     ///
     /// # Errors
-    /// `NotSupported` from a cluster of an earlier release.
+    /// `TimedOut`.
     pub async fn job_settings(&self, prefix: &[u8]) -> Result<Xattrs, ErrorKind> {
         let prefix = prefix.to_vec();
         self.ask(|session| async move { session.client.job_settings(&prefix).await }).await

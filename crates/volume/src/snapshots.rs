@@ -18,8 +18,7 @@ impl Volume {
     /// and is read at `.snapshots/NAME/PATH`.
     ///
     /// # Errors
-    /// `NotFound`; `Exists` for a name that is taken; `Invalid` past a limit; `TimedOut` names a host that does not pause; `NotSupported`
-    /// until every box knows snapshots.
+    /// `NotFound`; `Exists` for a name that is taken; `Invalid` past a limit; `TimedOut` names a host that does not pause.
     pub async fn take_snapshot(&self, path: impl AsRef<Path>, new: NewSnapshot) -> Result<Snapshot, ErrorKind> {
         self.take_snapshot_below("", path, new).await
     }
@@ -97,7 +96,7 @@ impl Volume {
     /// this takes is in proportion to what changed until the next snapshot.
     ///
     /// # Errors
-    /// `NotFound`; `NotSupported` from a node of an earlier release.
+    /// `NotFound`.
     pub async fn own_bytes(&self, file: impl AsRef<Path>) -> Result<u64, ErrorKind> {
         let path = Names::of(file.as_ref())?;
         self.ask(move |session| async move {

@@ -62,7 +62,7 @@ impl Volume {
     /// The sum of [`Volume::own_bytes`] over the files of a snapshot. Files that did not change until the next snapshot cost no request.
     ///
     /// # Errors
-    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    /// `TimedOut`.
     pub async fn own_bytes_of_snapshot(&self, snapshot: &Snapshot, space: &Arc<ObjectSpace>) -> Result<u64, ErrorKind> {
         let (directory, space) = (snapshot.directory, Arc::clone(space));
         self.look(move |client| async move { client.listings().own_bytes(directory, &space).await }).await

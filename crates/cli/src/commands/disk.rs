@@ -235,7 +235,7 @@ fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, DiskFormat)>> {
 fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let (status, reports) = (status_to_list(admin)?, reports(admin)?);
     let map = &status.map;
-    // A cluster of protocol 4 refuses the question, and one without a leader cannot answer it. The list is of use all the same.
+    // A cluster without a leader cannot answer this. The list is of use all the same.
     let placement = admin.placement(Vec::new()).unwrap_or_else(|why| {
         let note = format!("disks that are drained are shown as active ({why})");
         eprintln!("weft: {}", crate::rights::advised(&note, context.cluster));

@@ -3,7 +3,6 @@
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
-use weft_proto::protocol4::upgrade_first;
 use weft_types::ErrorKind;
 use weft_types::access::Access;
 use weft_types::map::NodeRecord;
@@ -25,7 +24,6 @@ pub fn ask_leader(admin: &Admin, change: DryRun) -> Outcome<Result<(), ErrorKind
     let status = admin.leader_status()?;
     let leader = status.map.nodes.iter().find(|node| Some(node.id) == status.leader);
     let leader = leader.ok_or_else(|| Failure::failed("the metadata leader is not in the cluster map: try again"))?;
-    // Not `Admin::ask`, which would repeat the request for its whole patience to a release that cannot decode it.
     ask(admin, leader, change)
 }
 
@@ -34,19 +32,10 @@ pub fn ask_leader(admin: &Admin, change: DryRun) -> Outcome<Result<(), ErrorKind
 /// # Errors
 /// When the node gives an answer of another kind.
 pub fn ask(admin: &Admin, node: &NodeRecord, change: DryRun) -> Outcome<Result<(), ErrorKind>> {
-    let is_unchecked = |why: &ErrorKind| match (why, &change) {
-        // An earlier release cannot decode the request.
-        (ErrorKind::Unavailable(_), _) => true,
-        // An earlier release lets a client roll back, but not ask about it.
-        (ErrorKind::Refused(_), DryRun::RollBack { .. }) => true,
-        // These changes themselves need the new release.
-        (_, DryRun::Provision(_) | DryRun::AddDiskWith(_)) => false,
-        _ => *why == upgrade_first(),
-    };
-    match admin.ask_node(node, AdminRequest::DryRun(change.clone())) {
+    match admin.ask_node(node, AdminRequest::DryRun(change)) {
         Ok(AdminReply::Done) => Ok(Ok(())),
         Ok(other) => Err(unexpected(&other)),
-        Err(why) if is_unchecked(&why) => {
+        Err(why @ ErrorKind::Unavailable(_)) => {
             eprintln!(
                 "weft: warning: {} did not make its checks ({why}), so the real run may still be refused",
                 node.name
@@ -57,8 +46,7 @@ pub fn ask(admin: &Admin, node: &NodeRecord, change: DryRun) -> Outcome<Result<(
     }
 }
 
-/// For a change that the cluster has no dry run of. It reports the placement only to an administrator, and only once every node has
-/// left protocol 4.
+/// For a change that the cluster has no dry run of. It reports the placement only to an administrator.
 ///
 /// # Errors
 /// With a client's identity.

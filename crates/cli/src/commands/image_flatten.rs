@@ -60,11 +60,6 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
 }
 
 async fn copy(volume: &Volume, place: &Place) -> Outcome<u64> {
-    if volume.job_settings(b"?").await == Err(ErrorKind::NotSupported) {
-        return Err(Failure::failed(
-            "this needs this release on every node and mount: `weft cluster status` shows what is left to upgrade",
-        ));
-    }
     let staging = claim(volume).await.map_err(|error| match error {
         Error::UnderWay => {
             Failure::failed(format!("an image of {} is being flattened already: wait for it", place.volume))

@@ -44,12 +44,7 @@ impl Arguments {
 
 /// Each with its former path, the earliest first.
 async fn read(volume: &Volume) -> Outcome<(Trash, Vec<(PathBuf, DeletedFile)>)> {
-    let mut deleted = match volume.deleted_files().await {
-        Err(Error::NotSupported) => {
-            return Err(Failure::failed("the cluster keeps no deleted files yet: upgrade all its nodes and mounts"));
-        }
-        read => read.doing("list the deleted files")?,
-    };
+    let mut deleted = volume.deleted_files().await.doing("list the deleted files")?;
     let mut living = BTreeMap::new();
     if deleted.files.iter().any(|file| matches!(file.place, FormerPlace::ContentsOf(_))) {
         let names = volume.file_names(vec![InodeNumber::ROOT], |_| true).await.doing("list the files")?;

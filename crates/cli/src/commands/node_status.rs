@@ -8,7 +8,6 @@ use serde::Serialize;
 use weft_admin::unexpected;
 use weft_command::{Failure, Outcome, While, units};
 use weft_proto::admin::{AdminReply, AdminRequest, WorkPace, WorkProgress, WorkReport, WorkUnit};
-use weft_proto::frame::Refusal;
 use weft_types::map::{NodeRecord, NodeState};
 use weft_types::{ErrorKind, NodeId};
 
@@ -54,7 +53,7 @@ pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
             Err(why @ ErrorKind::Refused(_)) => {
                 return Err(why).doing(format!("ask node {} for its background work", node.name));
             }
-            Err(why) => (Vec::new(), Some(why_silent(&why))),
+            Err(why) => (Vec::new(), Some(format!("it does not answer: {why}"))),
         };
         Ok(NodeWork { node: node.id, name: node.name.clone(), work, silent_because })
     };
@@ -63,16 +62,6 @@ pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
         admin.ask_those(&status, |node| asked.iter().any(|it| it.id == node.id), &AdminRequest::BackgroundWork);
     let shown = asked.into_iter().zip(answers).map(say).collect::<Outcome<Vec<NodeWork>>>()?;
     context.audience.show(&shown, |nodes| work_table(nodes))
-}
-
-/// A node of a release from before this request calls it malformed.
-fn why_silent(why: &ErrorKind) -> String {
-    match why {
-        ErrorKind::Io(text) if text.ends_with(&Refusal::Malformed.to_string()) => {
-            "it runs an older release, which does not report its background work".to_owned()
-        }
-        _ => format!("it does not answer: {why}"),
-    }
 }
 
 fn work_table(nodes: &[NodeWork]) -> String {
@@ -151,15 +140,5 @@ mod tests {
         for cell in ["scrub", "verifies every block: 3 of 16 groups", "8.0 MiB/s per disk"] {
             assert!(row.contains(cell), "{row}");
         }
-    }
-
-    #[test]
-    fn an_older_node_and_one_without_an_answer_have_a_sentence_in_the_table() {
-        let older = ErrorKind::Io(format!("node at 10.0.0.2:7400: {}", Refusal::Malformed));
-        let gone = ErrorKind::Unavailable("10.0.0.3:7400: not connected".to_owned());
-        let nodes = [("box2", older), ("box3", gone)];
-        let table = work_table(&nodes.map(|(name, why)| node(name, Vec::new(), Some(why_silent(&why)))));
-        assert!(table.contains("it runs an older release, which does not report its background work"), "{table}");
-        assert!(table.contains("it does not answer") && table.contains("not connected"), "{table}");
     }
 }

@@ -12,7 +12,7 @@ use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::scrub::{Obstacle, ReplicaScrub, ScrubAction};
 use weft_types::map::{NodeRecord, NodeState, PgRecord, VolumeRecord};
-use weft_types::{DiskId, ErrorKind, FeatureLevel, Incarnation, NodeId, PgId};
+use weft_types::{DiskId, ErrorKind, Incarnation, NodeId, PgId};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than a failover, and than an outvoted replica takes to leave the in-sync set and begin its resync.
@@ -69,11 +69,6 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
         Some(trust) if arguments.against_majority => ScrubAction::StartAgainstMajority { trust },
         _ => ScrubAction::Start { trust },
     };
-    match trust {
-        // A primary of an earlier release would overwrite a majority, and save only a part of it.
-        Some(_) => wait_for_features(&admin, FeatureLevel::SAVED_REPAIRS, "--trust")?,
-        None => wait_for_features(&admin, FeatureLevel::COMPARED_REPLICAS, "a scrub on request")?,
-    }
     let mut scrub = Scrub {
         admin: &admin,
         volume: &volume,
@@ -100,27 +95,6 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
 fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator<Item = &'s PgRecord> + use<'s> {
     let id = volume.id;
     status.map.pgs.iter().filter(move |group| group.pg.volume == id)
-}
-
-/// A new cluster raises its level a moment after its nodes have registered.
-fn wait_for_features(admin: &Admin, level: FeatureLevel, what: &str) -> Outcome {
-    let is_enough = |(name, used): &(String, u64)| name == "features_used" && *used >= u64::from(level.0);
-    for _ in 0..8 {
-        let status = admin.status()?;
-        let answers = admin.ask_live_of(&status, &AdminRequest::NodeReport);
-        let mut replies = answers.iter().map(|answer| &answer.reply);
-        if replies.any(|reply| matches!(reply, Ok(AdminReply::Node(report)) if report.counters.iter().any(is_enough))) {
-            return Ok(());
-        }
-        let silent = Silence::among(&status.map, &answers);
-        if !silent.is_empty() && silent.len() == answers.len() {
-            return Err(Failure::failed(format!("the scrub has not begun: {}", Silence::listed(&silent))));
-        }
-        std::thread::sleep(LOOK_INTERVAL);
-    }
-    Err(Failure::failed(format!(
-        "{what} needs this release on every node and mount: `weft cluster status` names those that lack it"
-    )))
 }
 
 struct Scrub<'a> {

@@ -79,7 +79,7 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
             named.with(context, async |volume, found| {
                 // The rest is of use while a placement group is down, too.
                 let counted = usage::own_bytes(volume, &found).await;
-                let used_bytes = counted.inspect_err(|why| eprintln!("weft: warning: {why}")).ok().flatten();
+                let used_bytes = counted.inspect_err(|why| eprintln!("weft: warning: {why}")).ok();
                 let guests = GuestStates::read(volume).await?.of(found.id);
                 warn_if_partial(volume, &found).await?;
                 context.audience.show(&Row { used_bytes, guests, ..Row::of(&found) }, Row::describe)
@@ -201,7 +201,7 @@ fn list(context: Context<'_>, name: &str) -> Outcome {
             let Ok(counter) = usage::Counter::new(volume).await else { return };
             futures::iter(rows.iter_mut().zip(&all))
                 .for_each_concurrent(COUNTED_AT_ONCE, async |(row, snapshot)| {
-                    row.used_bytes = counter.own_bytes(snapshot).await.ok().flatten();
+                    row.used_bytes = counter.own_bytes(snapshot).await.ok();
                 })
                 .await;
         };

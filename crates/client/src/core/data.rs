@@ -125,7 +125,7 @@ pub enum Action {
         ticket: Ticket,
         result: Result<Outcome, ErrorKind>,
     },
-    /// Needs no answer, and may be lost. Not for a node of an earlier release.
+    /// Needs no answer, and may be lost.
     Tell {
         node: NodeId,
         address: SocketAddr,

@@ -84,7 +84,7 @@ impl<S: Session> Listings<'_, S> {
     /// The space that only the snapshot with this directory holds, on each replica. `space` was read after the snapshot was taken.
     ///
     /// # Errors
-    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    /// `TimedOut`.
     pub async fn own_bytes(&self, directory: InodeNumber, space: &ObjectSpace) -> Result<u64, ErrorKind> {
         let files = tree::files_below(self.0, &[directory], &WantedDetail::OwnLayers, |_| true).await?;
         // A file with several names counts once.
@@ -111,11 +111,7 @@ impl<S: Session> Counter<'_, S> {
     async fn describe(&self, inode: InodeNumber, detail: Option<EntryDetail>) -> Result<ListedFile, ErrorKind> {
         let (mut record, lineage) = match detail {
             Some(EntryDetail::Layered { record, lineage }) => (record, lineage),
-            _ => match layered_record(self.session, inode).await {
-                // A cluster without snapshots has no lineages.
-                Err(ErrorKind::NotSupported) => (exact_record(self.session, inode).await?, Lineage::NONE),
-                found => found?,
-            },
+            _ => layered_record(self.session, inode).await?,
         };
         let may_be_longer = match record.knowledge {
             SizeKnowledge::Exact => false,

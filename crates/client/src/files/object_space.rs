@@ -2,7 +2,6 @@
 //!
 //! Guarantees: a group that does not answer counts as unknown, never as empty. Must not know: files and snapshots.
 
-use super::tree::has_batches;
 use crate::core::{Operation, Outcome, Placement};
 use crate::session::{Session, within};
 use futures_util::future::join_all;
@@ -34,9 +33,6 @@ pub(super) enum Held {
 
 impl ObjectSpace {
     pub(super) async fn read(session: &impl Session) -> Result<Self, ErrorKind> {
-        if !has_batches(session).await? {
-            return Ok(Self::default());
-        }
         let groups = Placement::of(session.volume()).groups();
         let read = join_all(groups.map(|pg| async move { (pg, objects_of(session, pg).await) }));
         Ok(Self { groups: read.await.into_iter().collect() })

@@ -17,7 +17,7 @@ use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, ChunkIndex, ErrorKind, InodeNu
 const GROUPS_AT_ONCE: usize = 4;
 
 /// # Errors
-/// `NotSupported` from a node of an earlier release; `TimedOut`.
+/// `TimedOut`.
 pub async fn own_bytes(session: &impl Session, inode: InodeNumber) -> Result<u64, ErrorKind> {
     let reply = session.query(Query::OwnLayers { inode }).await?;
     let NamespaceReply::OwnLayers(layers) = reply else { return Err(unexpected(&reply)) };

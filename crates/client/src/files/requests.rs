@@ -167,8 +167,6 @@ pub async fn tell_growth(session: &impl Session, inode: InodeNumber, told: ToldS
         };
         match reply {
             Ok(ControlReply::GrowthTold { readers }) => return Ok(readers),
-            // A leader of protocol 4 has answered another question in its place.
-            Ok(ControlReply::Namespace(_)) => return Ok(Readers::Others),
             Ok(other) => {
                 tracing::warn!(%inode, ?other, "unexpected answer to a file's new size");
                 return Ok(Readers::Others);

@@ -4,7 +4,6 @@
 //! two attempts. Must not know: which files are open, here or elsewhere.
 
 use super::requests::unexpected;
-use super::tree::has_batches;
 use crate::core::retry::timed_out;
 use crate::core::{Operation, Placement};
 use crate::mutants::{Mutant, planted};
@@ -62,9 +61,7 @@ impl<S: Session> Snapshots<'_, S> {
         id: SnapshotId,
         into: SealInto,
     ) -> Result<Sealed, ErrorKind> {
-        let has_steps = has_batches(self.0).await?;
-        let seal = |hold| if has_steps { SnapshotChange::SealInSteps { hold } } else { SnapshotChange::Seal { hold } };
-        let (hold, reply) = self.hold_and_seal(base, path, into, seal).await?;
+        let (hold, reply) = self.hold_and_seal(base, path, into, |hold| SnapshotChange::SealInSteps { hold }).await?;
         Ok(Sealed { id, hold, reply })
     }
 
@@ -167,7 +164,7 @@ impl<S: Session> Snapshots<'_, S> {
     /// The space that only this file of a snapshot holds, on each replica.
     ///
     /// # Errors
-    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    /// `TimedOut`.
     pub async fn own_bytes(&self, file: InodeNumber) -> Result<u64, ErrorKind> {
         super::own_space::own_bytes(self.0, file).await
     }

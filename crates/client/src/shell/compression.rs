@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use weft_proto::data::DataRequest;
-use weft_types::{FeatureLevel, Lineage};
+use weft_types::Lineage;
 
 /// The session's thread compresses, at several hundred MB/s with this.
 const LEVEL: i32 = 1;
@@ -23,16 +23,8 @@ impl Compression {
     }
 
     /// What to send instead to a node that knows `features`.
-    pub(super) fn of(
-        &self,
-        request: &DataRequest,
-        payload: &[u8],
-        features: FeatureLevel,
-    ) -> Option<(DataRequest, Bytes)> {
+    pub(super) fn of(&self, request: &DataRequest, payload: &[u8]) -> Option<(DataRequest, Bytes)> {
         let DataRequest::Write(write) = request.bare() else { return None };
-        if features < FeatureLevel::COMPRESSED_WRITES {
-            return None;
-        }
         let compressed = zstd::bulk::compress(payload, LEVEL).ok().filter(|bytes| bytes.len() < payload.len())?;
         self.0.fetch_add((payload.len() - compressed.len()) as u64, Ordering::Relaxed);
         let lineage = if let DataRequest::Layered { lineage, .. } = request { lineage.clone() } else { Lineage::NONE };

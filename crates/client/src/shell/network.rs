@@ -39,7 +39,7 @@ pub trait Network: 'static {
     /// Sends a request that needs no answer, if there is a connection and the node knows of feedback.
     fn tell(&self, _node: NodeId, _address: SocketAddr, _request: &DataRequest) {}
 
-    /// Which shard has which disk, by the shard at this address. `None` without an answer; no disks from a node of an earlier release.
+    /// Which shard has which disk, by the shard at this address. `None` without an answer.
     fn shards(&self, _node: NodeId, _address: SocketAddr) -> LocalFuture<Option<Vec<(DiskId, ShardIndex)>>> {
         Box::pin(async { Some(Vec::new()) })
     }

@@ -21,13 +21,11 @@ use weft_transport::{
     Service, Tcp,
 };
 use weft_types::limits::DEFAULT_CALL_TIMEOUT;
-use weft_types::{DataError, DiskId, ErrorKind, FeatureLevel, NodeId, ShardIndex};
+use weft_types::{DataError, DiskId, ErrorKind, NodeId, ShardIndex};
 
 /// How long a request waits for a connection that is not up before it counts as unanswered. A handshake takes a few
 /// milliseconds; a dead node must not hold up the search for a live one.
 const WAIT_FOR_CONNECTION: Duration = Duration::from_millis(300);
-
-const NO_RELAY: &str = "the node's release relays no requests";
 
 pub struct QuicNetwork {
     endpoint: Endpoint,
@@ -117,8 +115,8 @@ impl Network for QuicNetwork {
         let peer = self.peer(call.address, Some(call.node));
         let channel = Channel::for_size(bytes);
         // The usual case: connected, and room in the queue.
-        if let Some(connection) = peer.connection().filter(|connection| can_carry(connection, &call.request)) {
-            let compress = |with: &Compression| with.of(&call.request, &call.payload, connection.features());
+        if let Some(connection) = peer.connection() {
+            let compress = |with: &Compression| with.of(&call.request, &call.payload);
             let compressed = self.compression.as_ref().and_then(compress);
             let (request, payload) =
                 compressed.as_ref().map_or((&call.request, &call.payload), |both| (&both.0, &both.1));
@@ -141,8 +139,7 @@ impl Network for QuicNetwork {
     }
 
     fn tell(&self, node: NodeId, address: SocketAddr, request: &DataRequest) {
-        let connection = self.peer(address, Some(node)).connection();
-        if let Some(connection) = connection.filter(|connection| connection.features() >= FeatureLevel::FEEDBACK) {
+        if let Some(connection) = self.peer(address, Some(node)).connection() {
             // The next one follows soon.
             let _ = connection.call_with(Channel::Small, Service::Data, request, (), DEFAULT_CALL_TIMEOUT, drop);
         }
@@ -152,9 +149,6 @@ impl Network for QuicNetwork {
         let peer = self.peer(address, Some(node));
         Box::pin(async move {
             let connection = up(&peer, DEFAULT_CALL_TIMEOUT).await.ok()?;
-            if connection.features() < FeatureLevel::SHARDS {
-                return Some(Vec::new());
-            }
             match answered(connection.call(Service::Data, &DataRequest::Shards, (), DEFAULT_CALL_TIMEOUT).await) {
                 Ok((Ok(DataReply::Shards(disks)), _)) => Some(disks),
                 _ => None,
@@ -173,23 +167,11 @@ impl Network for QuicNetwork {
         deadline: Duration,
     ) -> LocalFuture<Result<ControlReply, NoAnswer>> {
         let peer = self.peer(address, None);
-        // A node of an earlier release does not know this one, and nobody misses it.
-        let is_needed = !matches!(request, ControlRequest::TellUse { .. });
         Box::pin(async move {
             let connection = up(&peer, deadline).await?;
-            let request = match request {
-                // It answers with the leader's address, as to any request.
-                ControlRequest::Relay(request) if connection.features() < FeatureLevel::RELAYS => *request,
-                request => request,
-            };
-            if matches!(request, ControlRequest::Unreached { .. }) && connection.features() < FeatureLevel::RELAYS {
-                return Ok(ControlReply::Done);
-            }
-            let request =
-                if connection.features() < FeatureLevel::NAME_LEASES { request.without_lease().0 } else { request };
             match connection.call_control(&request, deadline).await {
                 Ok(reply) => Ok(reply),
-                Err(error) if error.is_final() && is_needed => {
+                Err(error) if error.is_final() => {
                     tracing::error!(%address, %error, "a metadata request cannot be answered");
                     Ok(ControlReply::Refused(ErrorKind::Io(format!("node at {address}: {error}"))))
                 }
@@ -208,16 +190,6 @@ impl Network for QuicNetwork {
         };
         drop(dropped);
     }
-}
-
-fn can_carry(connection: &Connection, request: &DataRequest) -> bool {
-    (!matches!(request, DataRequest::Relay(_)) || connection.features() >= FeatureLevel::RELAYS)
-        && !is_unknown_to(connection, request)
-}
-
-/// The node would call it malformed, which its caller expects.
-fn is_unknown_to(connection: &Connection, request: &DataRequest) -> bool {
-    matches!(request.bare(), DataRequest::ListChunks(_)) && connection.features() < FeatureLevel::COST_BY_CHANGE
 }
 
 /// Large answers travel apart from small ones too, so the request decides for its answer.
@@ -264,13 +236,8 @@ async fn send_later(
 ) {
     let DataCall { request, payload, deadline, .. } = call;
     let answer = match up(&peer, deadline).await {
-        Ok(connection) if is_unknown_to(&connection, &request) => Ok((Err(DataError::Malformed), Bytes::new())),
-        Ok(connection) if !can_carry(&connection, &request) => Err(NoAnswer(NO_RELAY.to_owned())),
         Ok(connection) => {
-            // This may be a new connection, to an earlier release.
-            let features = connection.features();
-            let compressed = compressed.filter(|_| features >= FeatureLevel::COMPRESSED_WRITES);
-            let compressed = compressed.or_else(|| compression?.of(&request, &payload, features));
+            let compressed = compressed.or_else(|| compression?.of(&request, &payload));
             let (request, payload) = compressed.unwrap_or((request, payload));
             answered(connection.call(Service::Data, &request, payload, deadline).await)
         }

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 use tempfile::TempDir;
+use weft_types::FeatureLevel;
 
 const NAME: &str = "weft";
 const FILE: &str = "weft.deb";
@@ -73,11 +74,13 @@ impl Received {
         let is_installed = installed.as_ref() == Some(&version) && run(&["cmp", &program, INSTALLED_PROGRAM]).is_ok();
         let is_later = |installed: &String| run(&["dpkg", "--compare-versions", installed, "gt", &version]).is_ok();
         let _ = fs::remove_dir_all(tree);
+        let about_installed = run(&[INSTALLED_PROGRAM, "--version"]).unwrap_or_default();
         Ok(PackageFacts {
             is_installed,
             is_downgrade: installed.as_ref().is_some_and(is_later),
-            protocol: protocol(&about),
-            installed_protocol: run(&[INSTALLED_PROGRAM, "--version"]).ok().as_deref().and_then(protocol),
+            protocol: number_after(&about, "protocol "),
+            installed_protocol: number_after(&about_installed, "protocol "),
+            installed_feature_level: number_after(&about_installed, "feature level ").map(FeatureLevel),
             version,
         })
     }
@@ -108,6 +111,6 @@ impl Received {
 }
 
 /// From the output of `weft --version`.
-fn protocol(about: &str) -> Option<u32> {
-    about.split_once("protocol ")?.1.split(',').next()?.trim().parse().ok()
+fn number_after<T: std::str::FromStr>(about: &str, label: &str) -> Option<T> {
+    about.split_once(label)?.1.split([',', '\n']).next()?.parse().ok()
 }

@@ -15,8 +15,8 @@ use plan::{Plan, Step};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome};
-use weft_types::NodeId;
 use weft_types::map::NodeState;
+use weft_types::{FeatureLevel, NodeId};
 
 /// For what passes by itself before the first step, such as an election.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
@@ -319,10 +319,8 @@ fn check_package(server: &Server, package: &PackageFacts) -> Outcome {
                 new - 1
             )
         }
-        None if server.facts.installed.is_some() && package.installed_protocol.is_none() => {
-            format!(
-                "{name} has {installed}, which is older than protocol 5: upgrade it by hand, as UPGRADE.md describes"
-            )
+        _ if server.facts.installed.is_some() && package.installed_feature_level < Some(FeatureLevel::OLDEST_PEER) => {
+            format!("{name} has {installed}: upgrade to 0.4.0 first, or with everything stopped (UPGRADE.md)")
         }
         _ => return Ok(()),
     };

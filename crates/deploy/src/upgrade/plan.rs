@@ -130,6 +130,7 @@ mod tests {
             is_downgrade: false,
             protocol: None,
             installed_protocol: None,
+            installed_feature_level: None,
         };
         let packages: Vec<PackageFacts> = all.iter().map(|(_, is_installed)| package(*is_installed)).collect();
         let plan = plan(&all.iter().map(|(facts, _)| facts).zip(&packages).collect::<Vec<_>>(), &view(3));

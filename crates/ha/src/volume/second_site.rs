@@ -38,7 +38,7 @@ impl SecondSite {
             let query = Query::JobSettings { prefix: Replication::settings_prefix(), after };
             match crate::store::query(&ask, client.volume().id, query).await {
                 Ok(NamespaceReply::JobSettings(page)) if !page.is_empty() => stored.root.extend(page),
-                Ok(_) | Err(ErrorKind::NotSupported) => break,
+                Ok(_) => break,
                 Err(error) => return Err(error),
             }
         }

@@ -1,4 +1,4 @@
-//! Which events stay, from `FeatureLevel::LONG_HISTORY` on: those of many groups become one, and each class displaces only its own.
+//! Which events stay, from `replay::LONG_HISTORY` on: those of many groups become one, and each class displaces only its own.
 //!
 //! Guarantees: an event that stands for others has the newest number, so whoever follows the list sees it. The classes are replicated
 //! state, so to change one takes a feature level. Must not know: what an event says.

@@ -5,6 +5,7 @@ use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::NodeEntry;
+use crate::replay;
 use crate::txn::Txn;
 use crate::view::StateError;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use weft_types::{DiskId, FeatureLevel, Incarnation, NodeId};
 pub struct Liveness {
     live_nodes: BTreeMap<NodeId, Incarnation>,
     good_disks: BTreeMap<DiskId, NodeId>,
-    /// Before `FeatureLevel::COPIES_BY_BOX` two replicas in one box counted as two.
+    /// Before `replay::COPIES_BY_BOX` two replicas in one box counted as two.
     counts_disks: bool,
 }
 
@@ -40,7 +41,7 @@ impl Liveness {
         Ok(Self {
             live_nodes: live.map(|n| (n.id, n.incarnation)).collect(),
             good_disks: good.map(|d| (d.id, d.node)).collect(),
-            counts_disks: feature_level(txn)? < FeatureLevel::COPIES_BY_BOX || planted(Mutant::CountDisksOfOneBox),
+            counts_disks: feature_level(txn)? < replay::COPIES_BY_BOX || planted(Mutant::CountDisksOfOneBox),
         })
     }
 
@@ -79,7 +80,7 @@ impl Liveness {
 /// The members that keep their boxes from taking the replacement of `dead`, for two replicas in one box would die together. A move between two
 /// disks of a box can leave two dead members there. The other one is in nobody's way then.
 pub fn in_the_way<'g>(pg: &'g PgRecord, dead: &Member, live: &Liveness, used: FeatureLevel) -> Vec<&'g Member> {
-    let knows_twins = used >= FeatureLevel::DEAD_TWINS && !planted(Mutant::DeadTwinsStay);
+    let knows_twins = used >= replay::DEAD_TWINS && !planted(Mutant::DeadTwinsStay);
     let is_dead_twin = |member: &Member| knows_twins && member.node == dead.node && !live.is_live(member);
     pg.members.iter().filter(|member| member.disk != dead.disk && !is_dead_twin(member)).collect()
 }

@@ -12,11 +12,12 @@ use crate::keys::{self, Chore};
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{ReclaimItem, ReclaimWhat};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_TIDYINGS_LISTED};
-use weft_types::{Below, FeatureLevel, ObjectId, Reach, TidyWay, Tidying, Timestamp, TruncateGeneration, VolumeId};
+use weft_types::{Below, ObjectId, Reach, TidyWay, Tidying, Timestamp, TruncateGeneration, VolumeId};
 
 /// Layers that one command deals with: those of the largest snapshot.
 const LAYERS_AT_ONCE: usize = MAX_SNAPSHOT_NAMES;
@@ -47,7 +48,7 @@ pub(super) fn review_below(space: &mut Space<'_, '_>, layer: &Layer) -> Result<(
 }
 
 fn way_of(space: &Space<'_, '_>, layer: &Layer, upper: &Layer, reach: Reach) -> Result<TidyWay, Fault> {
-    let is_bounded = feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+    let is_bounded = feature_level(space.txn)? >= replay::BOUNDED_LAYERS;
     // A layer that is called empty must get nothing from a fold that is still under way.
     let beside_fold = is_folded_into(space, upper.object)?
         || layer.lower().map_or(Ok(false), |lower| is_folded_into(space, lower))?;
@@ -68,7 +69,7 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
     // Sessions that have not heard of a cut still read past it. And beside a file that nobody wrote to, a clone may be laid.
     let live = upper.inode.filter(|_| upper.sealed.is_none()).map(|file| space.load(file)).transpose()?;
     let may_branch = live.as_ref().is_some_and(is_unwritten) && !planted(Mutant::PruneBelowUnwritten);
-    let is_bounded = feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+    let is_bounded = feature_level(space.txn)? >= replay::BOUNDED_LAYERS;
     if queued(space, upper.object)?.is_some() || findings::blocks_family(space, layer.object)? {
         return note(space, Chore::PruneLater, layer.object);
     }
@@ -79,7 +80,7 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
         return note(space, Chore::PruneLater, layer.object);
     }
     let way = way_of(space, layer, upper, reach)?;
-    let marks = feature_level(space.txn)? >= FeatureLevel::CHECKED_RECOVERY && !planted(Mutant::TidyWithoutMark);
+    let marks = feature_level(space.txn)? >= replay::CHECKED_RECOVERY && !planted(Mutant::TidyWithoutMark);
     let generation = if marks { sealed.generation.with_tidy_mark() } else { sealed.generation };
     hand_out(space, layer.object, Tidying { upper: upper.object.layer(), way, generation })
 }
@@ -94,7 +95,7 @@ fn may_lift(space: &Space<'_, '_>, object: ObjectId) -> Result<bool, Fault> {
 fn may_choose(space: &Space<'_, '_>, object: ObjectId, upper: ObjectId) -> Result<bool, Fault> {
     let was_folded =
         space.txn.fetch(&keys::repeated_fold(space.volume, object))? == Some(upper) && !planted(Mutant::LiftAfterFold);
-    Ok(feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE && !was_folded)
+    Ok(feature_level(space.txn)? >= replay::COST_BY_CHANGE && !was_folded)
 }
 
 /// The leader has measured two layers, and found the lower one much smaller.
@@ -157,7 +158,7 @@ pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: Truncate
             }
             // Behind a cut, the lift may be possible later.
             TidyWay::Prune(reach) => {
-                let may_be_lifted = reach != Reach::All && feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+                let may_be_lifted = reach != Reach::All && feature_level(space.txn)? >= replay::BOUNDED_LAYERS;
                 if layer.sealed.is_none() || may_be_lifted {
                     note(space, Chore::PruneLater, object)?;
                 }
@@ -183,7 +184,7 @@ pub(crate) fn deleted(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(),
 }
 
 fn remove_notes(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault> {
-    if feature_level(space.txn)? < FeatureLevel::BOUNDED_LAYERS {
+    if feature_level(space.txn)? < replay::BOUNDED_LAYERS {
         return Ok(());
     }
     let lift = keys::abandoned_lift(space.volume, object);
@@ -191,7 +192,7 @@ fn remove_notes(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault
     if let Some(upper) = space.txn.fetch(&lift)?.filter(|_| !planted(Mutant::LeakAbandonedLift)) {
         reclaim::queue_object(space.txn, space.volume, upper)?;
     }
-    if feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE {
+    if feature_level(space.txn)? >= replay::COST_BY_CHANGE {
         space.txn.remove(keys::repeated_fold(space.volume, object));
     }
     for key in [lift, keys::layer_birth(space.volume, object), keys::pruned_at(space.volume, object)] {
@@ -287,12 +288,12 @@ pub(crate) fn fold_anew(space: &mut Space<'_, '_>) -> Result<(), Fault> {
         store(space, &layer)?;
         drop_chores(space, layer.object);
         if let Some(lower) = layer.lower()
-            && feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE
+            && feature_level(space.txn)? >= replay::COST_BY_CHANGE
         {
             space.txn.put(keys::repeated_fold(space.volume, lower), &layer.object)?;
         }
         review_below(space, &layer)?;
-        if feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS {
+        if feature_level(space.txn)? >= replay::BOUNDED_LAYERS {
             // It may have been lifted.
             review(space, layer.object)?;
         }

@@ -13,6 +13,7 @@ use crate::codec::fetch;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
@@ -84,7 +85,7 @@ pub(crate) fn next_below(view: &dyn View, volume: VolumeId, object: ObjectId) ->
 
 /// The refusal for a file on whose object no further one may lie.
 pub(crate) fn too_deep(view: &dyn View, file: &str) -> Result<ErrorKind, StateError> {
-    let remedy = if crate::features::feature_level(view)? >= weft_types::FeatureLevel::LONG_HISTORY {
+    let remedy = if crate::features::feature_level(view)? >= replay::LONG_HISTORY {
         "run `weft image flatten` on it"
     } else {
         "delete snapshots of it and try again in a minute, or put a full copy (cp) in its place"

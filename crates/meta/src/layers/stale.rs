@@ -7,10 +7,11 @@ use crate::codec::{fetch, fetch_all};
 use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
+use crate::replay;
 use crate::txn::Txn;
 use crate::view::{StateError, View};
 use weft_types::map::MemberState;
-use weft_types::{DiskId, FeatureLevel, ObjectId, PgRecord, VolumeId};
+use weft_types::{DiskId, ObjectId, PgRecord, VolumeId};
 
 /// The layers of a volume that some replica may hold otherwise than the up-to-date ones do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +27,7 @@ impl StaleLayers {
             return Ok(Self::None);
         }
         let groups: Vec<PgRecord> = fetch_all(view, &keys::groups_of(volume), usize::MAX)?;
-        if feature_level(view)? < FeatureLevel::BOUNDED_LAYERS {
+        if feature_level(view)? < replay::BOUNDED_LAYERS {
             return Ok(if groups.iter().all(is_whole) { Self::None } else { Self::All });
         }
         let mut last = None;
@@ -66,7 +67,7 @@ fn stale_disks(group: &PgRecord) -> impl Iterator<Item = DiskId> {
 
 /// With every change of a group.
 pub(crate) fn note_departures(txn: &mut Txn<'_>, before: &PgRecord, after: &PgRecord) -> Result<(), StateError> {
-    if feature_level(txn)? < FeatureLevel::BOUNDED_LAYERS {
+    if feature_level(txn)? < replay::BOUNDED_LAYERS {
         return Ok(());
     }
     for disk in stale_disks(before).filter(|disk| !stale_disks(after).any(|still| still == *disk)) {

@@ -8,11 +8,12 @@ use super::proposals::Proposer;
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::trash::Shortage;
+use crate::replay;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_types::fullness::{Fullness, used_percent};
 use weft_types::map::DiskRecord;
-use weft_types::{BootTime, DiskId, FeatureLevel, VolumeId};
+use weft_types::{BootTime, DiskId, VolumeId};
 
 const LONGEST_LOOK_SECONDS: u64 = 30;
 /// Longer than the pause between two checkpoints.
@@ -94,7 +95,7 @@ impl TrashWatch {
         }
         self.follow_step(facts, nodes, now);
         let is_wanted = |disk: &DiskRecord| self.wanted.get(&disk.id).is_some_and(|at| now.since(*at) < URGENT_PAUSE);
-        let measures = facts.features >= FeatureLevel::LONG_HISTORY;
+        let measures = facts.features >= replay::LONG_HISTORY;
         let shortage = |disk: &DiskRecord, free_bytes| {
             let is_nearly_full = Fullness::of(used_percent(disk.capacity_bytes, free_bytes)) > Fullness::Filling;
             if is_nearly_full || is_wanted(disk) || !measures { Shortage::Acute } else { Shortage::Filling }

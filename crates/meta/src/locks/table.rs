@@ -6,6 +6,7 @@
 //! Must not know: sessions' lives, other inodes, requests and replies.
 
 use crate::mutants::{Mutant, planted};
+use crate::replay;
 use serde::{Deserialize, Serialize};
 use weft_types::{FeatureLevel, LockKind, LockOwner, LockRange, RequestNumber, SessionId, Timestamp};
 
@@ -115,7 +116,7 @@ impl InodeLocks {
         if planted(Mutant::ForgetWaiters) {
             return;
         }
-        let looks_back = used >= FeatureLevel::WEAKER_BY_WAIT && !planted(Mutant::GrantInOnePass);
+        let looks_back = used >= replay::WEAKER_BY_WAIT && !planted(Mutant::GrantInOnePass);
         // A pass that frees something has ended a wait, so the passes are no more than the waits.
         while self.grant_in_order() && looks_back {}
     }

@@ -7,11 +7,12 @@ use crate::codec::fetch;
 use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
+use crate::replay;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use std::collections::BTreeSet;
 use weft_proto::pins::WriteLock;
-use weft_types::{FeatureLevel, SessionId};
+use weft_types::SessionId;
 
 /// More than two, because failed starts on other hosts may follow the guest's last run.
 const MOST_WRITERS: usize = 8;
@@ -31,7 +32,7 @@ pub(super) fn note(
     gone: WriteLock,
 ) -> Result<(), Fault> {
     let (before, after) = (writing(before), writing(after));
-    if before == after || feature_level(txn)? < FeatureLevel::GUEST_WRITERS {
+    if before == after || feature_level(txn)? < replay::GUEST_WRITERS {
         return Ok(());
     }
     let key = keys::writers(place.volume, place.inode);

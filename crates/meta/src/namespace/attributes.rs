@@ -9,12 +9,13 @@ use crate::features::feature_level;
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{InodeBody, InodeRecord, ReclaimWhat};
+use crate::replay;
 use crate::space::{Space, file_record, small};
 use crate::txn::{Fault, Txn};
 use crate::{keys, layers};
 use weft_proto::namespace::{AttributeChange, NOT_WRITTEN, NamespaceReply, OtherSessions, Room, TimeChange};
 use weft_types::limits::MAX_FILE_BYTES;
-use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, PastCuts, SessionId, Timestamp, TruncateGeneration};
+use weft_types::{ErrorKind, FileKind, InodeNumber, PastCuts, SessionId, Timestamp, TruncateGeneration};
 
 const SET_UID: u16 = 0o4000;
 const SET_GID: u16 = 0o2000;
@@ -238,7 +239,7 @@ pub(super) fn commit_size(
     let mut inode = space.load(number)?;
     let only_rests = known.room == Room::GiveBack && known.modified == Some(NOT_WRITTEN);
     // Below that level, and with earlier mounts, the modification time moves once more when the size cap is returned.
-    if only_rests && feature_level(space.txn)? >= FeatureLevel::TIMES_AT_REST && !planted(Mutant::RestMovesTimes) {
+    if only_rests && feature_level(space.txn)? >= replay::TIMES_AT_REST && !planted(Mutant::RestMovesTimes) {
         known.modified = None;
     }
     take_size(space, session, &mut inode, known)?;

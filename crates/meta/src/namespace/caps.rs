@@ -5,10 +5,10 @@
 //! `max_size_bytes`.
 
 use super::notices;
-use crate::earlier::acts_as_protocol_4;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
+use crate::replay::acts_as_protocol_4;
 use crate::space::{Space, file_record, small};
 use crate::txn::Fault;
 use crate::view::View as _;

@@ -12,6 +12,7 @@ use crate::codec::fetch;
 use crate::features::feature_level;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord, SizeRecovery};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
@@ -96,7 +97,7 @@ pub(super) fn remember(
     // Half an import is of no use, and would keep the space for lack of which it may have stopped.
     let is_draft = is_import_draft(name) && feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS;
     let is_for_trash = !is_draft && trash::takes(space, inode.size_bytes)?;
-    let is_kept = is_for_trash || inode.open_sessions > 0 && feature_level(space.txn)? >= FeatureLevel::TRASH;
+    let is_kept = is_for_trash || inode.open_sessions > 0 && feature_level(space.txn)? >= replay::TRASH;
     if !is_kept || inode.kind != FileKind::Regular || space.is_frozen(number)? || is_internal(space, parent)? {
         return Ok(());
     }

@@ -6,13 +6,14 @@ use crate::codec::{self, fetch};
 use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{Key, StateError, View};
 use serde::{Deserialize, Serialize};
 use weft_proto::job_settings::{PREFIX, is_job_setting};
 use weft_types::limits::{MAX_JOB_SETTINGS, MAX_JOB_SETTINGS_BYTES};
-use weft_types::{ErrorKind, FeatureLevel, InodeNumber, VolumeId};
+use weft_types::{ErrorKind, InodeNumber, VolumeId};
 
 const PAGE_RECORDS: usize = 1024;
 const PAGE_BYTES: usize = 256 << 10;
@@ -34,8 +35,7 @@ pub(super) fn key_of(
     inode: InodeNumber,
     name: &[u8],
 ) -> Result<Option<Key>, StateError> {
-    let is_one =
-        inode == InodeNumber::ROOT && is_job_setting(name) && feature_level(view)? >= FeatureLevel::LONG_HISTORY;
+    let is_one = inode == InodeNumber::ROOT && is_job_setting(name) && feature_level(view)? >= replay::LONG_HISTORY;
     Ok(is_one.then(|| keys::job_setting(volume, name)))
 }
 

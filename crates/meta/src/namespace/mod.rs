@@ -36,11 +36,12 @@ pub use query::{query, size_holder, truncation_unknown_to};
 pub(crate) use served::mark_restored;
 
 use crate::features::feature_level;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::{locks, quota};
 use weft_proto::namespace::{Mutation, NO_NAME, NamespaceReply, OtherSessions, Room};
-use weft_types::{FeatureLevel, RequestNumber, SessionId, VolumeId};
+use weft_types::{RequestNumber, SessionId, VolumeId};
 
 /// Applies one mutation. The caller remembers the reply and takes the writes back when it is refused.
 pub(crate) fn mutate(
@@ -58,7 +59,7 @@ pub(crate) fn mutate(
         Mutation::Snapshots(change) => quota::within(&mut space, |space| snapshots::change(space, session, change)),
         Mutation::Create { parent, name, new, mode, credentials, open } => {
             let wish = create::Wish { name, new, mode: *mode, credentials: *credentials };
-            if name == NO_NAME && *open && feature_level(space.txn)? >= FeatureLevel::LAYERS {
+            if name == NO_NAME && *open && feature_level(space.txn)? >= replay::LAYERS {
                 let inode = create::create_nameless(&mut space, *parent, &wish)?;
                 let opened = opens::open(&mut space, session, inode, opens::Access::Write, opens::Expectation::Grows)?;
                 crate::kept::deleted(space.txn, volume, inode)?;

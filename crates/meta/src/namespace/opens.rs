@@ -7,6 +7,7 @@ use crate::keys;
 use crate::locks;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, SizeRecovery};
+use crate::replay;
 use crate::space::{Space, file_record, small};
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
@@ -97,7 +98,7 @@ pub(super) fn open(
             crate::kept::opened(space.txn, space.volume, number, session)?;
         }
     }
-    if feature_level(space.txn)? >= FeatureLevel::LOCAL_READS {
+    if feature_level(space.txn)? >= replay::LOCAL_READS {
         note_access(space, session, number, access, is_first)?;
     }
     if is_idle {

@@ -10,6 +10,7 @@ use crate::keys;
 use crate::locks::InodeLocks;
 use crate::mutants::{Mutant, planted};
 use crate::records::SessionRecord;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{Key, View as _};
@@ -18,7 +19,7 @@ use weft_proto::namespace::{Mutation, NamespaceReply};
 use weft_proto::pins::{MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE, is_closed_to};
 use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
-use weft_types::{ErrorKind, EventKind, FeatureLevel, InodeNumber, LockRange, SessionId};
+use weft_types::{ErrorKind, EventKind, InodeNumber, LockRange, SessionId};
 
 /// swtpm's file with the keys, for TPM 1.2 and 2.0.
 const TPM_STATE_FILES: [&[u8]; 2] = [b"tpm-00.permall", b"tpm2-00.permall"];
@@ -137,7 +138,7 @@ fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> R
         let pins: Pins = space.txn.require(&keys::pins(space.volume, record))?;
         let Some(running) = pins.running.filter(|running| *running != session) else { continue };
         let stored: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, record, RECORD_ATTRIBUTE))?;
-        if feature_level(space.txn)? >= FeatureLevel::GUEST_WRITERS
+        if feature_level(space.txn)? >= replay::GUEST_WRITERS
             && stored.is_some_and(|stored| is_closed_to(&stored, session))
             // A guest that has migrated while it was paused takes its locks only when it is resumed.
             && space.txn.get(&keys::open(running, image))?.is_some()
@@ -165,7 +166,7 @@ fn to_size(
     if objection.is_none() || size_bytes >= space.load(inode)?.size_bytes || planted(Mutant::EmptyPinnedFile) {
         return Ok(None);
     }
-    if feature_level(space.txn)? >= FeatureLevel::FIRM_PINS && !planted(Mutant::ShrinkBesideGuest) {
+    if feature_level(space.txn)? >= replay::FIRM_PINS && !planted(Mutant::ShrinkBesideGuest) {
         return Ok(objection);
     }
     // Nodes of the level before take any process of the guest's host for QEMU.

@@ -80,9 +80,6 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             }
             Ok(NamespaceReply::XattrNames(names))
         }
-        Query::JobSettings { .. } | Query::PurgedBeside { .. } if feature_level(view)? < FeatureLevel::LONG_HISTORY => {
-            Err(ErrorKind::NotSupported.into())
-        }
         Query::JobSettings { prefix, after } => {
             Ok(NamespaceReply::JobSettings(job_settings::page(view, volume, prefix, after)?))
         }
@@ -106,16 +103,8 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let InodeRecord { object, size_bytes, .. } = load(view, volume, *inode)?;
             Ok(NamespaceReply::OwnLayers(layers::own::own_layers(view, volume, object, size_bytes)?))
         }
-        // A client concludes from an answer that every node knows the other requests of this level too.
-        Query::Directories { .. } if feature_level(view)? < FeatureLevel::PROGRAMS => {
-            Err(ErrorKind::NotSupported.into())
-        }
         Query::Directories { from, detail } => Ok(listing::page(view, volume, from, detail)?),
-        Query::Deleted(_) if feature_level(view)? < FeatureLevel::TRASH => Err(ErrorKind::NotSupported.into()),
         Query::Deleted(wanted) => Ok(NamespaceReply::Deleted(super::deleted::listing::page(view, volume, *wanted)?)),
-        Query::WriteLock { .. } if feature_level(view)? < FeatureLevel::GUEST_WRITERS => {
-            Err(ErrorKind::NotSupported.into())
-        }
         Query::WriteLock { inode, session } => {
             Ok(NamespaceReply::WriteLock(locks::write_lock(view, locks::Place { volume, inode: *inode }, *session)?))
         }

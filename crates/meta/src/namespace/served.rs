@@ -10,12 +10,13 @@ use crate::keys;
 use crate::locks::InodeLocks;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, SessionRecord};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use weft_proto::claims::{self, CLAIMS_ATTRIBUTE, Claim, MAX_LISTED_SERVICES, Role};
 use weft_proto::namespace::{Mutation, XattrMode};
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
-use weft_types::{ErrorKind, FeatureLevel, InodeNumber, SessionId, SessionKind};
+use weft_types::{ErrorKind, InodeNumber, SessionId, SessionKind};
 
 /// Each directory of records, and the command whose sessions keep it.
 const KEEPERS: [(&str, &str); 2] = [(GATEWAYS_DIRECTORY, SessionKind::GATEWAY), (HA_DIRECTORY, "weft ha")];
@@ -64,7 +65,7 @@ impl Claims {
 
 fn directory_of_records(space: &Space<'_, '_>, name: &str) -> Result<Option<InodeNumber>, Fault> {
     match space.entry(InodeNumber::ROOT, name.as_bytes())? {
-        Some(entry) if feature_level(space.txn)? >= FeatureLevel::SERVED_FILES => Ok(Some(entry.inode)),
+        Some(entry) if feature_level(space.txn)? >= replay::SERVED_FILES => Ok(Some(entry.inode)),
         _ => Ok(None),
     }
 }

@@ -14,6 +14,7 @@ use crate::codec::{self, fetch, fetch_all};
 use crate::features::feature_level;
 use crate::leader::TrashFact;
 use crate::mutants::{Mutant, planted};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use weft_proto::trash::Trash;
 use weft_types::limits::MAX_LAYERS;
 use weft_types::quota::Quota;
-use weft_types::{EventKind, FeatureLevel, InodeNumber, ObjectId, Timestamp, VolumeId};
+use weft_types::{EventKind, InodeNumber, ObjectId, Timestamp, VolumeId};
 
 /// From so many files on, each small one displaces the oldest small one. That bounds the metadata, and they never displace an image.
 pub const MANY_FILES: u64 = 20_000;
@@ -122,7 +123,7 @@ pub(super) fn takes(space: &Space<'_, '_>, size_bytes: u64) -> Result<bool, Faul
 }
 
 fn to_displace(space: &Space<'_, '_>) -> Result<Option<(InodeNumber, Deletion)>, Fault> {
-    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY || planted(Mutant::FullTrashRefuses) {
+    if feature_level(space.txn)? < replay::LONG_HISTORY || planted(Mutant::FullTrashRefuses) {
         return Ok(None);
     }
     let prefix = keys::trash_queue(space.volume);
@@ -165,7 +166,7 @@ fn branches(space: &Space<'_, '_>, object: ObjectId) -> Result<Vec<(InodeNumber,
 /// Before the object gets another layer. A job that clones or rolls back an image every minute would use up its layers, and its
 /// snapshots would fail. A deletion adds no layer, so however many clones are deleted at once, they all stay.
 pub(super) fn give_layers_back(space: &mut Space<'_, '_>, object: ObjectId, depth: usize) -> Result<(), Fault> {
-    if depth < OLD_BRANCHES_GO_FROM_LAYERS || feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+    if depth < OLD_BRANCHES_GO_FROM_LAYERS || feature_level(space.txn)? < replay::LONG_HISTORY {
         return Ok(());
     }
     for (file, deletion) in branches(space, object)?.into_iter().skip(MOST_BRANCHES).rev().take(BRANCHES_PER_LAYER) {
@@ -186,7 +187,7 @@ pub(super) fn add(
     object: ObjectId,
     size_bytes: u64,
 ) -> Result<u64, Fault> {
-    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+    if feature_level(space.txn)? < replay::LONG_HISTORY {
         for (file, deletion) in branches(space, object)?.into_iter().skip(MOST_BRANCHES) {
             if deletion.is_settled(space)? {
                 expel(space, file, deletion)?;
@@ -255,7 +256,7 @@ pub(crate) fn purge(space: &mut Space<'_, '_>, oldest: u64, wanted_bytes: u64) -
     let (volume, trash, now) = (space.volume, of(space.txn, space.volume)?, space.now());
     let over_bytes =
         quota::of(space.txn, volume)?.map_or(0, |quota| trash.size_bytes.saturating_sub(allowed_bytes(quota)));
-    let spares_recent = wanted_bytes == 0 && feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY;
+    let spares_recent = wanted_bytes == 0 && feature_level(space.txn)? >= replay::LONG_HISTORY;
     let (mut due_bytes, mut early) = (wanted_bytes.max(over_bytes), 0);
     let goes = |age: Age, due_bytes: u64| {
         age.is_over(trash.keep_seconds) || due_bytes > 0 && !(spares_recent && age.is_recent())

@@ -11,11 +11,12 @@ use crate::command::recovery::Repair;
 use crate::findings;
 use crate::mutants::{Mutant, planted};
 use crate::records::InodeRecord;
+use crate::replay;
 use crate::view::{StateError, View};
 use crate::{codec, keys};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::check::{HeldObject, Holdings};
-use weft_types::{FeatureLevel, FileKind, InodeNumber, LayerNumber, MapVersion, ObjectId, VolumeId};
+use weft_types::{FileKind, InodeNumber, LayerNumber, MapVersion, ObjectId, VolumeId};
 
 /// Objects or families that one step looks up.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -88,7 +89,7 @@ impl Examination {
             // No note is of this recovery.
             began: Some(MapVersion(u64::MAX)),
             layer_offset: crate::layers::number_offset(view)?,
-            has_tidy_marks: crate::features::feature_level(view)? >= FeatureLevel::CHECKED_RECOVERY,
+            has_tidy_marks: crate::features::feature_level(view)? >= replay::CHECKED_RECOVERY,
             knows_all_removals: !survey.has_forgotten_removals,
         };
         Ok(Self::after(Some(loss), volume, survey))

@@ -35,6 +35,7 @@ use crate::command::CommandReply;
 use crate::features::{feature_level, map_version};
 use crate::mutants::{Mutant, planted};
 use crate::records::{IdentityRecord, NodeEntry};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
@@ -42,7 +43,7 @@ use crate::{keys, layers};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::check::SavedMap;
 use weft_types::map::{DiskRecord, DiskState, NodeState, VolumeRecord, VolumeState};
-use weft_types::{ErrorKind, EventKind, FeatureLevel, Incarnation, MapVersion, NodeId, VolumeId};
+use weft_types::{ErrorKind, EventKind, Incarnation, MapVersion, NodeId, VolumeId};
 
 /// Layer numbers have room for about this many leaps.
 const MAX_LEAPS: u64 = 250;
@@ -67,7 +68,7 @@ fn active<'s, 'v>(txn: &'s mut Txn<'v>, volume: VolumeId) -> Result<Space<'s, 'v
 fn new_record(txn: &Txn<'_>) -> Result<RecoveryRecord, Fault> {
     // A state that was saved before its own check had ended is still as old as the one before.
     let unfinished = last(txn)?.filter(|earlier| !earlier.unchecked.is_empty());
-    let now = (layers::number_offset(txn)?, feature_level(txn)? >= FeatureLevel::CHECKED_RECOVERY);
+    let now = (layers::number_offset(txn)?, feature_level(txn)? >= replay::CHECKED_RECOVERY);
     let (layer_offset, has_tidy_marks) = unfinished.map_or(now, |old| (old.layer_offset, old.has_tidy_marks));
     Ok(RecoveryRecord {
         began: None,
@@ -109,8 +110,8 @@ pub(crate) fn begin(txn: &mut Txn<'_>) -> Result<u64, Fault> {
         _ => new_record(txn)?,
     };
     // The check cannot wait until every node is back to say what it knows.
-    if feature_level(txn)? < FeatureLevel::CHECKED_RECOVERY {
-        txn.use_features(FeatureLevel::CHECKED_RECOVERY)?;
+    if feature_level(txn)? < replay::CHECKED_RECOVERY {
+        txn.use_features(replay::CHECKED_RECOVERY)?;
     }
     let known = map_version(txn)?.0;
     let step = record.merged.0.saturating_sub(known) + LEAP * record.leaps;

@@ -7,6 +7,7 @@ use weft_meta::balance::{Move, Plan, forecast, plan};
 use weft_meta::command::NewNode;
 use weft_meta::groups::level_count;
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent};
+use weft_meta::replay;
 use weft_meta::{Command, CommandReply, SetRefusal, read};
 use weft_proto::control::{RegisterDisk, SetChange};
 use weft_types::map::{Member, PgRecord};
@@ -329,7 +330,7 @@ pub(super) fn two_replicas_in_one_box_part() -> Outcome {
 }
 
 pub(super) fn a_box_that_lost_both_disks_of_a_move_takes_a_replica_again() -> Outcome {
-    for level in [FeatureLevel::COPIES_BY_BOX, FeatureLevel::KNOWN] {
+    for level in [replay::COPIES_BY_BOX, FeatureLevel::KNOWN] {
         let mut w = World::with_group(3, 3);
         let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
         w.run(Command::UseFeatures { up_to: level, known_by });
@@ -346,7 +347,7 @@ pub(super) fn a_box_that_lost_both_disks_of_a_move_takes_a_replica_again() -> Ou
             LeaderAction::Propose(command @ Command::ReplaceMember { .. }) => Some(command),
             _ => None,
         });
-        if level < FeatureLevel::DEAD_TWINS {
+        if level < replay::DEAD_TWINS {
             // Every box makes the same of the same log, also one of the release before.
             let (set_version, dead) = (w.pg().set_version, second);
             let reply = w.run(Command::ReplaceMember { pg: PG, set_version, dead, spare: third });

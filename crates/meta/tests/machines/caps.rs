@@ -6,6 +6,7 @@ use super::{Outcome, must};
 use weft_meta::command::Command;
 use weft_meta::leader::LeaderAction;
 use weft_meta::read;
+use weft_meta::replay;
 use weft_proto::namespace::{
     AttributeChange, Mutation, NOT_WRITTEN, NamespaceReply, NewInode, Notice, OtherSessions, Query, Room,
     SizeKnowledge, TimeChange,
@@ -38,7 +39,7 @@ fn commit(inode: InodeNumber, size_bytes: u64, room: Room) -> Mutation {
 }
 
 pub(super) fn room_goes_back_and_times_stay() -> Outcome {
-    for level in [FeatureLevel::BUNDLES, FeatureLevel::KNOWN] {
+    for level in [FeatureLevel(replay::TIMES_AT_REST.0 - 1), FeatureLevel::KNOWN] {
         let (mut w, [s, ..], inode) = shared_file()?;
         let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
         w.run(Command::UseFeatures { up_to: level, known_by });
@@ -51,7 +52,7 @@ pub(super) fn room_goes_back_and_times_stay() -> Outcome {
         must!(record.knowledge == SizeKnowledge::Exact, "the room is not back");
         // Below the level, every box makes the same of the same log, also one of the release before.
         let stays = record.attributes.modified == set;
-        must!(stays == (level >= FeatureLevel::TIMES_AT_REST), "level {level}, the time stays: {stays}");
+        must!(stays == (level >= replay::TIMES_AT_REST), "level {level}, the time stays: {stays}");
         w.verdict()?;
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! Events have their kinds from `FeatureLevel::TYPED_EVENTS` on, and before that the bytes that earlier releases write.
+//! Events have their kinds from `replay::TYPED_EVENTS` on, and before that the bytes that earlier releases write.
 
 use super::world::World;
-use weft_meta::earlier::for_every_box;
+use weft_meta::replay;
 use weft_meta::{Command, View as _, internals, keys, read};
 use weft_proto::events::TypedEvent;
 use weft_proto::namespace::Mutation;
@@ -10,7 +10,7 @@ use weft_types::limits::MAX_EVENTS;
 use weft_types::{EventKind, FeatureLevel, NodeId, RequestNumber, SessionId, Severity, VolumeId};
 
 /// The highest level of a release without typed events.
-const UNTYPED: FeatureLevel = FeatureLevel::TIMES_AT_REST;
+const UNTYPED: FeatureLevel = replay::TIMES_AT_REST;
 
 fn raise(w: &mut World, up_to: FeatureLevel) {
     let known_by = w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
@@ -43,10 +43,10 @@ fn outage(w: &mut World) -> Vec<TypedEvent> {
 }
 
 #[test]
-fn events_keep_their_texts_and_severities_when_they_get_kinds() {
-    let (untyped, typed) = (outage(&mut at_level(UNTYPED)), outage(&mut at_level(FeatureLevel::TYPED_EVENTS)));
+fn events_keep_their_texts_when_they_get_kinds() {
+    let (untyped, typed) = (outage(&mut at_level(UNTYPED)), outage(&mut at_level(replay::TYPED_EVENTS)));
     let shown = |events: &[TypedEvent]| -> Vec<_> {
-        events.iter().map(|typed| (typed.event.what.clone(), typed.severity(), typed.is_of_a_group())).collect()
+        events.iter().map(|typed| typed.event.what.clone()).collect()
     };
     assert_eq!(shown(&typed), shown(&untyped));
     assert!(typed.iter().all(|event| event.kind.is_some()), "{typed:?}");
@@ -59,7 +59,7 @@ fn events_keep_their_texts_and_severities_when_they_get_kinds() {
 fn events_are_stored_as_earlier_releases_store_them_until_the_level_has_risen() {
     let mut w = at_level(UNTYPED);
     outage(&mut w);
-    raise(&mut w, FeatureLevel::TYPED_EVENTS);
+    raise(&mut w, replay::TYPED_EVENTS);
     for TypedEvent { event, kind } in all(&w) {
         let stored = w.view.get(&keys::event(event.number)).unwrap();
         assert_eq!((kind, stored), (None, internals::encode(&event).ok()), "{event:?}");
@@ -85,13 +85,12 @@ fn reports(session: SessionId, kind: Option<EventKind>) -> [Command; 4] {
 }
 
 #[test]
-fn a_reported_event_is_proposed_with_its_kind_only_when_every_node_knows_kinds() {
+fn a_reported_event_has_the_severity_of_its_kind_and_a_note_has_none() {
     let kind = Some(EventKind::WritesMayBeLost);
-    for (level, kept) in [(UNTYPED, None), (FeatureLevel::TYPED_EVENTS, kind)] {
+    for (level, kept) in [(UNTYPED, None), (replay::TYPED_EVENTS, kind)] {
         let mut w = at_level(level);
         let session = w.session();
-        for (reported, expected) in reports(session, kind).into_iter().zip(reports(session, kept)) {
-            assert_eq!(for_every_box(&w.view, reported).as_ref(), Ok(&expected));
+        for expected in reports(session, kept) {
             let before = all(&w).len();
             w.run(expected);
             let recorded: Vec<_> = all(&w)[before..].iter().map(|event| (event.kind, event.severity())).collect();
@@ -107,9 +106,9 @@ fn report(w: &mut World, node: u64, kind: EventKind, what: &str) {
 #[test]
 fn a_year_of_monthly_reboots_of_twelve_nodes_fits_and_displaces_nothing() {
     use EventKind as K;
-    let mut w = at_level(FeatureLevel::SILENT_GUESTS);
+    let mut w = at_level(FeatureLevel(replay::LONG_HISTORY.0 - 1));
     report(&mut w, 1, K::FileUndeleted, "before the upgrade");
-    raise(&mut w, FeatureLevel::LONG_HISTORY);
+    raise(&mut w, replay::LONG_HISTORY);
     let before = all(&w);
     for node in (0..12 * 12).map(|reboot| reboot % 12 + 1) {
         w.clock += 3600;
@@ -132,7 +131,7 @@ fn a_year_of_monthly_reboots_of_twelve_nodes_fits_and_displaces_nothing() {
 
 #[test]
 fn each_class_of_events_is_bounded_and_displaces_only_its_own() {
-    let mut w = at_level(FeatureLevel::LONG_HISTORY);
+    let mut w = at_level(replay::LONG_HISTORY);
     let count = |w: &World, kind| all(w).iter().filter(|event| event.kind == Some(kind)).count() as u64;
     for kind in [EventKind::VmChanged, EventKind::NodeRegistered, EventKind::BlockUnrepairable] {
         assert_eq!(all(&w)[0].event.number, 1);

@@ -3,10 +3,9 @@
 use super::balance::settle;
 use super::world::World;
 use super::{Outcome, must};
-use weft_meta::earlier::for_every_box;
 use weft_meta::failure_domains::critical;
 use weft_meta::{Command, CommandReply};
-use weft_types::{ErrorKind, NodeId};
+use weft_types::NodeId;
 
 fn set(node: u64, labels: &[&str]) -> Command {
     let failure_domain = labels.iter().map(|label| (*label).to_owned()).collect();
@@ -33,10 +32,8 @@ pub(super) fn replicas_follow_a_change_of_failure_domain() -> Outcome {
 }
 
 #[test]
-fn a_failure_domain_is_checked_as_at_a_join_and_needs_its_feature_level() {
-    let world = World::cluster(3);
-    assert_eq!(for_every_box(&world.view, set(1, &["a"])), Err(ErrorKind::NotSupported));
-    let mut world = world.with_all_features();
+fn a_failure_domain_is_checked_as_at_a_join() {
+    let mut world = World::cluster(3).with_all_features();
     for wrong in [set(1, &[""]), set(1, &["a"; 9]), set(9, &["a"])] {
         assert!(matches!(world.run(wrong), CommandReply::Refused(_)));
     }

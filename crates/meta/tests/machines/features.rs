@@ -9,7 +9,7 @@ use weft_meta::leader::{LeaderAction, LeaderEvent};
 use weft_meta::{StateError, read};
 use weft_proto::namespace::{Credentials, Mutation, NO_NAME, NamespaceReply, NewInode, Query, RenameMode};
 use weft_types::map::NodeState;
-use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, NodeId, RequestNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, NodeId, SessionId};
 
 const BOXES: usize = 3;
 const EARLIER: FeatureLevel = FeatureLevel(0);
@@ -207,16 +207,6 @@ fn a_name_that_moves_leaves_a_whiteout() {
     };
     let cover =
         |mode| Mutation::Rename { parent: ROOT, name: b"a".into(), new_parent: ROOT, new_name: b"b".into(), mode };
-    let command = |mutation| Command::Mutate {
-        session: s,
-        request: RequestNumber(1),
-        low_water: RequestNumber(1),
-        volume: VolumeId(1),
-        mutation,
-    };
-    assert_eq!(command(cover(RenameMode::Cover)).needs(), FeatureLevel::LAYERS);
-    assert_eq!(command(cover(RenameMode::Replace)).needs(), EARLIER);
-    assert_eq!(Command::WithinRoom(Box::new(command(cover(RenameMode::Cover)))).needs(), FeatureLevel::NAME_LEASES);
     let file = w.make(s, ROOT, "a", NewInode::Regular).unwrap();
     w.mutate(s, cover(RenameMode::CoverNoReplace)).unwrap();
     assert!(whiteout(&w, "a") && w.record(file).attributes.links == 1);

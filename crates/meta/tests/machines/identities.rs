@@ -196,10 +196,11 @@ fn events_say_who_did_it() {
     };
     w.run(create);
     w.run(Command::AdmitClient { token: [1; 32], member: HV.to_owned(), key: KeyId(1) });
+    let mut w = w.with_all_features();
     let revoke = Command::RevokeIdentity { member: HV.to_owned(), key: None };
     let by = |command| Command::By { who: "admin-root".to_owned(), command: Box::new(command) };
     must_be_done(&w.run(by(revoke.clone())));
     let last = read::events(&w.view, 0, 1).unwrap().remove(0).what;
-    assert_eq!(last, "client-hv is shut out, by admin-root");
+    assert_eq!(last, "client-hv is revoked, by admin-root");
     assert!(matches!(w.run(by(by(revoke))), CommandReply::Refused(_)));
 }

@@ -4,10 +4,11 @@ use super::snapshots::{ROOT, Shop, VOLUME, resize};
 use super::world::{PG, disk};
 use super::{Outcome, must};
 use weft_meta::records::ReclaimWhat;
+use weft_meta::replay;
 use weft_meta::{Command, layers, read};
 use weft_proto::control::SetChange;
 use weft_proto::namespace::{Mutation, NamespaceReply, Query, Room, TimeChange};
-use weft_types::{FeatureLevel, KnownAfter, ObjectId, Reach, TidyWay, Timestamp};
+use weft_types::{KnownAfter, ObjectId, Reach, TidyWay, Timestamp};
 
 impl Shop {
     /// As the leader and the groups do it, until nothing is left.
@@ -48,7 +49,7 @@ impl Shop {
     fn upgraded() -> Self {
         let mut shop = Self::new();
         let known_by = shop.w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
-        shop.w.run(Command::UseFeatures { up_to: FeatureLevel::BOUNDED_LAYERS, known_by });
+        shop.w.run(Command::UseFeatures { up_to: replay::BOUNDED_LAYERS, known_by });
         shop
     }
 
@@ -240,7 +241,7 @@ pub(super) fn a_folded_layer_stays_while_a_replica_is_stale() -> Outcome {
 fn weighed(is_lower_smaller: bool) -> Shop {
     let mut shop = Shop::new();
     let known_by = shop.w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
-    shop.w.run(Command::UseFeatures { up_to: FeatureLevel::COST_BY_CHANGE, known_by });
+    shop.w.run(Command::UseFeatures { up_to: replay::COST_BY_CHANGE, known_by });
     for name in ["a", "b", "c"] {
         shop.write();
         shop.take(name).unwrap();

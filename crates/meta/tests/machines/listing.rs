@@ -33,9 +33,3 @@ fn every_entry_comes_once_however_the_pages_divide_the_directories() {
         assert_eq!(shop.w.query(Query::Lineage { inode: file.inode }), Ok(NamespaceReply::Layered { record, lineage }));
     }
 }
-
-#[test]
-fn a_cluster_that_may_have_earlier_nodes_gives_no_such_pages() {
-    let query = Query::Directories { from: Vec::new(), detail: WantedDetail::Nothing };
-    assert_eq!(Shop::new().w.query(query), Err(ErrorKind::NotSupported));
-}

@@ -5,6 +5,7 @@ use super::{Outcome, must};
 use weft_meta::command::Command;
 use weft_meta::locks::{LockWaitState, list, wait_state};
 use weft_meta::mutants::{Mutant, plant};
+use weft_meta::replay;
 use weft_proto::admin::LockState;
 use weft_proto::namespace::{LockChange, LockHolder, LockWait, Mutation, NamespaceReply, NewInode, Query};
 use weft_types::limits::{MAX_LOCK_WAITS_PER_SESSION, MAX_LOCKS_PER_INODE};
@@ -159,7 +160,7 @@ fn weaker_kind_lets_readers_in() -> Outcome {
 }
 
 pub(super) fn a_wait_that_weakens_a_lock_lets_earlier_readers_in() -> Outcome {
-    for level in [FeatureLevel::DEAD_TWINS, FeatureLevel::KNOWN] {
+    for level in [replay::DEAD_TWINS, FeatureLevel::KNOWN] {
         let mut two = Two::at(level);
         let (s, t) = (two.s, two.t);
         two.lock(s, 1, range(0, 0), EXCLUSIVE);
@@ -170,7 +171,7 @@ pub(super) fn a_wait_that_weakens_a_lock_lets_earlier_readers_in() -> Outcome {
         must!(two.is_over(s, holder), "nobody got what was freed");
         // Below the level, every box makes the same of the same log, also one of the release before.
         let is_let_in = two.is_over(t, reader);
-        must!(is_let_in == (level >= FeatureLevel::WEAKER_BY_WAIT), "level {level}, the reader is in: {is_let_in}");
+        must!(is_let_in == (level >= replay::WEAKER_BY_WAIT), "level {level}, the reader is in: {is_let_in}");
         two.w.verdict()?;
     }
     Ok(())

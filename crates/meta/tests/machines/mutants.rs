@@ -159,7 +159,6 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::TwoOnOneNode => balance::no_two_replicas_share_a_node,
         Mutant::EndBeforeTheNext => identities::ends_after_its_successor_was_seen,
         Mutant::EndKeyInUse => identities::a_replaced_key_lasts_while_a_copy_of_it_is_used,
-        Mutant::NewCommandsAtOnce => earlier::only_what_protocol_4_knows_is_proposed,
         Mutant::NewEffectsAtOnce => earlier::logs_of_protocol_4_have_the_effects_that_they_had,
         Mutant::RaiseBesideEarlierMount => features::a_mount_is_waited_for_while_it_is_heard,
         Mutant::CountDisksOfOneBox => balance::two_replicas_in_one_box_count_as_one,

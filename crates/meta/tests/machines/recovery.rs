@@ -9,6 +9,7 @@ use weft_meta::leader::LeaderAction;
 use weft_meta::records::ReclaimWhat;
 use weft_meta::recovery::notes::{NoteList, Paths};
 use weft_meta::recovery::{self, Examination, Repair, Step, Survey, saved_map};
+use weft_meta::replay;
 use weft_meta::{Command, CommandReply, MemoryView, layers, read};
 use weft_proto::check::{FindingKind as Kind, HeldObject, Holdings, SavedMap};
 use weft_proto::namespace::{Mutation, NewInode};
@@ -300,7 +301,7 @@ fn snapshots_in_a_backup_of_an_earlier_release_are_not_vouched_for() {
     shop.take("a").unwrap();
     let shop = shop.restored(&[held(BASE, 1000)]);
     shop.names(&[("/.snapshots/a/vm/disk", Kind::SnapshotUnverified)]).unwrap();
-    assert_eq!(read::feature_level(&shop.w.view).unwrap(), FeatureLevel::CHECKED_RECOVERY);
+    assert_eq!(read::feature_level(&shop.w.view).unwrap(), replay::CHECKED_RECOVERY);
 }
 
 #[test]

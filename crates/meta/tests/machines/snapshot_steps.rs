@@ -178,10 +178,6 @@ fn below_its_feature_level_a_hold_has_the_records_that_earlier_nodes_know() {
     let mut shop = Shop::new();
     let hold = shop.hold("vm", snapshot("a")).unwrap();
     assert_eq!(shop.count(b'0'), 0);
-    let (session, request, mutation) =
-        (shop.admin, RequestNumber(1), Mutation::Snapshots(SnapshotChange::SealInSteps { hold }));
-    let command = Command::Mutate { session, request, low_water: request, volume: VOLUME, mutation };
-    assert_eq!(weft_meta::earlier::for_every_box(&shop.w.view, command).map(drop), Err(ErrorKind::NotSupported));
     shop.w = shop.w.with_all_features();
     assert_eq!(shop.finish(hold).unwrap().files, 1, "the level rose under the hold");
 }

@@ -14,7 +14,7 @@ use weft_proto::snapshots::{RECEIVING_DIRECTORY, SealInto};
 use weft_types::{FeatureLevel, InodeNumber, Lineage, ObjectId, Reach, TidyWay, TruncateGeneration};
 
 const BLOCKS: usize = 4;
-const WITHOUT_HOLES: FeatureLevel = FeatureLevel::SINGLE_REPORTS;
+const WITHOUT_HOLES: FeatureLevel = FeatureLevel::OLDEST_PEER;
 
 /// Each block of a file as a number.
 type Contents = [u64; BLOCKS];

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use weft_meta::command::{Command, CommandReply, NewNode, Stamped};
 use weft_meta::groups::Liveness;
 use weft_meta::read;
+use weft_meta::replay;
 use weft_meta::view::MemoryView;
 use weft_meta::{Applied, apply};
 use weft_proto::control::{ChangeSetRequest, NothingLost, RegisterDisk, RegisterNode, SetChange};
@@ -57,8 +58,7 @@ impl World {
 
     /// The log is one of protocol 5 from here on. Events and the map stay as they are.
     pub fn upgraded(mut self) -> Self {
-        let record =
-            weft_meta::internals::encode_map_version(weft_types::FeatureLevel::LAYERS, self.map().version).unwrap();
+        let record = weft_meta::internals::encode_map_version(replay::LAYERS, self.map().version).unwrap();
         self.view.write(vec![(weft_meta::keys::MAP_VERSION.to_vec(), Some(record))]);
         self
     }

@@ -5,20 +5,16 @@
 use super::exit::{Exit, ExitSignal};
 use crate::bridge::{DataFacts, ToControl, ToData};
 use crate::shards::{Shards, applied_by_all, facts_of_all};
-use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::control::RegisterDisk;
-use weft_types::{FeatureLevel, MapVersion};
+use weft_types::MapVersion;
 
 /// The data thread as the control thread sees it.
 pub struct DataSide {
-    /// As many as are configured. All but the first stay unused if `features` is too low for them.
     pub shards: Shards,
-    /// For a node that is to have several data threads: they wait for the cluster's feature level.
-    pub features: Option<oneshot::Sender<FeatureLevel>>,
     pub from_data: mpsc::Receiver<ToControl>,
     /// Opening disks takes long on a busy one; Raft does not wait for it. Why it failed is for a person.
     pub opened: oneshot::Receiver<Result<OpenedData, String>>,
@@ -32,28 +28,18 @@ pub struct OpenedData {
 }
 
 pub(crate) struct DataLink {
-    shards: RefCell<Rc<Shards>>,
+    shards: Shards,
     exit: Rc<ExitSignal>,
 }
 
 impl DataLink {
     pub(crate) fn new(shards: Shards, exit: Rc<ExitSignal>) -> Self {
-        Self { shards: RefCell::new(Rc::new(shards)), exit }
-    }
-
-    fn shards(&self) -> Rc<Shards> {
-        Rc::clone(&self.shards.borrow())
-    }
-
-    /// Before any data thread starts.
-    pub(crate) fn use_only_the_first_shard(&self) {
-        let all = self.shards();
-        self.shards.replace(Rc::new(Shards { queues: all.queues[..1].to_vec(), status: all.status[..1].to_vec() }));
+        Self { shards, exit }
     }
 
     /// Hands a message to the data thread, waiting while its queue is full. Ends the node if the thread is gone.
     pub(crate) async fn send(&self, message: ToData) {
-        if self.shards().send(message).await.is_err() {
+        if self.shards.send(message).await.is_err() {
             self.exit.end(Exit::Restart("the data thread is gone".to_owned()));
         }
     }
@@ -75,15 +61,15 @@ impl DataLink {
     /// Waits until the data thread has served a request. `false` when the thread is gone, which does not end the node.
     pub(crate) async fn responds(&self) -> bool {
         let (reply, answered) = oneshot::channel();
-        self.shards().send(ToData::BackgroundWork { reply }).await.is_ok() && answered.await.is_ok()
+        self.shards.send(ToData::BackgroundWork { reply }).await.is_ok() && answered.await.is_ok()
     }
 
     /// The version of the map that the data thread has applied.
     pub(crate) fn applied(&self) -> MapVersion {
-        applied_by_all(&self.shards().status)
+        applied_by_all(&self.shards.status)
     }
 
     pub(crate) fn facts(&self) -> DataFacts {
-        facts_of_all(&self.shards().status)
+        facts_of_all(&self.shards.status)
     }
 }

@@ -8,7 +8,6 @@ use crate::layout::NodeLayout;
 use std::cell::{Cell, Ref, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use weft_proto::Protocol;
 use weft_transport::{Credentials, Hello, HelloRole};
 use weft_types::{FeatureLevel, Incarnation, NodeId};
 
@@ -49,7 +48,7 @@ impl LocalNode {
     pub(crate) fn as_caller(&self) -> Caller {
         let credentials = self.credentials.borrow();
         let (identity, keys) = (credentials.identity().clone(), vec![credentials.key()]);
-        Caller { identity, keys, address: None, features: FeatureLevel::KNOWN, protocol: Protocol::V5 }
+        Caller { identity, keys, address: None, features: FeatureLevel::KNOWN }
     }
 
     pub(crate) fn identity(&self) -> Ref<'_, NodeIdentity> {

@@ -71,7 +71,7 @@ impl Node {
         let names = Names::new(group.clone(), leader.clone(), watches.clone());
         let file_activity = Rc::new(FileActivity::default());
 
-        let key_usage = Rc::new(KeyUsage::new(local.clone(), group.clone(), leader.clone()));
+        let key_usage = Rc::new(KeyUsage::new(local.clone(), leader.clone()));
         let ca_rotation =
             Rc::new(CaRotation::new(local.clone(), group.clone(), maps.clone(), leader.clone(), key_usage.clone()));
         let joining =

@@ -1,6 +1,5 @@
 //! Start and stop of the control thread: binds its ports, opens Raft, spawns the tasks, and shuts them down in order.
 
-use super::cluster::compatibility;
 use super::cluster::maps::Maps;
 use super::cluster::network_probes;
 use super::cluster::peers::{Peers, carry_raft, raft_wire};
@@ -132,15 +131,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     }
     start(&mut tasks, node.leader.clone().follow_leadership());
     start(&mut tasks, node.admission.clone().end_when_outdated());
-    let (report, allowed) = (progress::report(local.clone(), group.clone(), link.clone()), data.features);
-    let allowed = allowed.map(|tell| compatibility::allow_shards(group.clone(), link.clone(), tell));
-    start(&mut tasks, async move {
-        // The report asks every shard, so it has to be known first which of them start.
-        if let Some(allowed) = allowed {
-            allowed.await;
-        }
-        report.await;
-    });
+    start(&mut tasks, progress::report(local.clone(), group.clone(), link.clone()));
     start(&mut tasks, node.leader.clone().tick());
     start(&mut tasks, node.map_feed.clone().follow_changes());
     start(&mut tasks, membership::keep(group.clone(), node.leader.clone(), maps.clone()));

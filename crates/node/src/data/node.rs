@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::Sender;
+use weft_meta::replay;
 use weft_proto::sickness::Suspect;
 use weft_replication::{Event, ReadOutcome};
 use weft_types::map::{ClusterMap, Member, PgRecord};
@@ -187,7 +188,7 @@ impl<H: Host> DataNode<H> {
         machines.tell_damage();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
-        if self.disks.features >= FeatureLevel::QUARANTINE && self.settings.probes_links && self.run.is_running() {
+        if self.disks.features >= replay::QUARANTINE && self.settings.probes_links && self.run.is_running() {
             let is_idle = self.rest.goes_on(self.counters.work());
             self.probes.tick(&self.host, &self.map.facts.live_nodes, self.settings.node, &self.peers, is_idle);
             self.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner).vitals.links =

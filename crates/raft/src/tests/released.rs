@@ -7,6 +7,6 @@ use weft_types::released::{Examples, Message, check};
 fn messages_of_raft_mean_what_they_meant_when_the_protocol_was_released() {
     let messages = [Message::of::<Raft>("raft-message"), Message::of::<Answer>("raft-answer")];
     check(env!("CARGO_MANIFEST_DIR"), weft_proto::PROTOCOL_VERSION, &messages);
-    // Protocol 4 has no marks; what it has must mean the same.
-    let _ = Examples::read(env!("CARGO_MANIFEST_DIR"), weft_proto::Protocol::V4 as u32, &messages);
+    // Stored logs and snapshots of protocol 4 have these types too.
+    let _ = Examples::read(env!("CARGO_MANIFEST_DIR"), 4, &messages);
 }

@@ -200,7 +200,7 @@ fn take_lead(world: &mut World, node: NodeId, term: u64) {
     };
     let Some(process) = world.cluster.nodes.get_mut(&node).and_then(|n| n.process.as_mut()) else { return };
     process.term = Some(term);
-    process.name_leases = NameLeases::new(term, facts.features, process.host.0.clock.read());
+    process.name_leases = NameLeases::new(term, process.host.0.clock.read());
     control::step_leader(world, node, LeaderEvent::BecameLeader { facts });
 }
 
@@ -281,14 +281,6 @@ pub fn propose(world: &mut World, node: NodeId, term: u64, command: Command, don
         world.report.count("proposals of a deposed leader");
         return world.after(1500 * MS, "proposal lost", move |world| done(world, Err(NoAnswer)));
     }
-    // The other seeds set their level beside the log.
-    let is_mixed = world.mix.earlier_release.is_some();
-    let spoken =
-        if is_mixed { weft_meta::earlier::for_every_box(&world.cluster.metadata.view, command) } else { Ok(command) };
-    let command = match spoken {
-        Ok(command) => command,
-        Err(why) => return world.after(1, "refused", move |world| done(world, Ok(CommandReply::Refused(why)))),
-    };
     if let Command::ElectLossy { pg, epoch, .. } = command {
         world.oracles.failover.loss_proposed(&world.cluster, pg, epoch);
     }

@@ -1,24 +1,18 @@
 //! Checks that the feature level rises only when every node can follow, and that it does rise after an upgrade (design
 //! 3.1).
 
-use crate::cluster::versions::PROTOCOL_4;
 use crate::failure::Oracle;
 use crate::faults::upgrades;
 use crate::world::{MS, SECOND, World};
 use weft_meta::Command;
 use weft_types::FeatureLevel;
-use weft_types::codec::encode;
 
 /// A dead mount is waited for until it is silent, and a lost proposal is made again.
 const RAISED_WITHIN: u64 = 30 * SECOND;
 
-/// Every registered node can decode a committed command and applies it alike.
+/// No command is committed at a level that a registered node does not know.
 pub fn check_command(world: &mut World, command: &Command) {
     let Some(earlier) = world.mix.earlier_release else { return };
-    if matches!(command, Command::EndGrace { .. }) {
-        let mut pages = world.oracles.ledger.open();
-        pages.graces_since = pages.graces_since.min(world.now());
-    }
     let is_raised = world.cluster.feature_level() > earlier;
     let is_earlier = |id, incarnation| {
         world.cluster.feature_level_of(id) == earlier
@@ -28,10 +22,7 @@ pub fn check_command(world: &mut World, command: &Command) {
     let earlier_box = present.find(|node| is_earlier(node.id, node.incarnation)).map(|node| node.id);
     let raises = matches!(command, Command::UseFeatures { .. });
     if let Some(id) = earlier_box {
-        // `Nothing` is the last variant of protocol 4.
-        let is_of_5 =
-            || encode(command).ok() > encode(&Command::Nothing).ok() || !world.cluster.map().recoveries.is_empty();
-        if is_raised || command.needs() > earlier || (earlier == PROTOCOL_4 && !raises && is_of_5()) {
+        if is_raised {
             world
                 .report
                 .fail(Oracle::Integrity, format!("node {id} knows level {earlier}, and cannot follow {command:?}"));

@@ -28,10 +28,6 @@ pub struct Pages {
     pub random: Random,
     /// No more faults: what is begun ends, nothing new begins.
     pub quiet: bool,
-    /// There are no snapshots until the upgrade is over.
-    pub began_with_protocol_4: bool,
-    /// Until then a file went with its last name, as protocol 4 has it.
-    pub graces_since: u64,
     /// Sessions that were struck off although their clocks say that they live.
     pub evicted: BTreeSet<SessionId>,
     /// Sessions that act on nothing that others want.
@@ -67,8 +63,6 @@ impl Ledger {
         Self(Rc::new(RefCell::new(Pages {
             random: Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x4c45_4447),
             quiet: false,
-            began_with_protocol_4: false,
-            graces_since: 0,
             evicted: BTreeSet::new(),
             stuck: BTreeSet::new(),
             silent_readers: false,

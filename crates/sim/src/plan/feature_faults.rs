@@ -3,7 +3,6 @@
 use super::mix::Mix;
 use super::one_of;
 use crate::cluster::node::RACKS;
-use crate::cluster::versions::PROTOCOL_4;
 use crate::faults::disk_changes::DiskChange;
 use crate::faults::fault::Fault;
 use crate::faults::operators::Away;
@@ -42,7 +41,7 @@ pub(super) fn draw_replica_moves(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> 
 /// Upgrades, most of which end while the faults go on.
 pub(super) fn draw_upgrades(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let mut random = Random::new(seed ^ 0x0075_7067_7261_6465);
-    let earlier = if mix.witness || random.chance(25) { FeatureLevel::REPLICA_COUNTS } else { PROTOCOL_4 };
+    let earlier = FeatureLevel::OLDEST_PEER;
     mix.earlier_release = Some(earlier);
     let span_ns = mix.faulty_ns * one_of(&mut random, &[2, 4, 6]) / 10;
     let all_at_once = random.chance(20);

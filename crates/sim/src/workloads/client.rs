@@ -437,13 +437,6 @@ fn send_request(
         session.connections.sent(attempt, node, now);
     }
     let is_relayed = matches!(request, DataRequest::Relay(_));
-    if is_relayed && world.cluster.feature_level_of(node) < weft_types::FeatureLevel::RELAYS {
-        return world.after(MS, "no relay", move |world| {
-            client_at(world, index, life, move |world| {
-                step_client(world, index, life, id, Event::Unreachable { attempt });
-            });
-        });
-    }
     world.report.add("requests relayed", u64::from(is_relayed));
     let unwrapped = if let DataRequest::Relay(request) = &request { request } else { &request };
     if let DataRequest::Copy(copy) = unwrapped {

@@ -105,15 +105,6 @@ impl User {
             {
                 self.session.ledger.count("reads failed while the good copy was away")
             }
-            Err(ErrorKind::NotSupported) if self.session.ledger.open().began_with_protocol_4 => {
-                self.session.ledger.count("snapshots refused before the upgrade")
-            }
-            Err(error)
-                if error == weft_proto::protocol4::upgrade_first()
-                    && self.session.ledger.open().began_with_protocol_4 =>
-            {
-                self.session.ledger.count("limits refused before the upgrade")
-            }
             // Layers stay while a group is down, and below feature level 14 while a node is.
             Err(ErrorKind::Invalid(why)) if why.contains("layers, which is the most") => {
                 self.session.ledger.count("snapshots refused at the most layers")

@@ -217,10 +217,7 @@ impl User {
         match opened {
             Ok(NamespaceReply::Opened { .. }) => {}
             Err(ErrorKind::Fenced) => return Err(ErrorKind::Fenced),
-            Err(ErrorKind::NotFound)
-                if self.session.now() - named_ns < SURELY_OPENS_NS
-                    && named_ns >= self.session.ledger.open().graces_since =>
-            {
+            Err(ErrorKind::NotFound) if self.session.now() - named_ns < SURELY_OPENS_NS => {
                 let what = format!("inode {inode} had a name a moment ago, and cannot be opened");
                 self.session.ledger.fail(Oracle::Names, what);
                 return Ok(());

@@ -8,7 +8,6 @@ use crate::connection::Connection;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use weft_types::FeatureLevel;
 
 const TCP_LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(60) };
 const LONGEST_TCP_PAUSE: Duration = Duration::from_secs(24 * 3600);
@@ -28,8 +27,6 @@ impl Replacement {
 
     /// The next connection. It never returns while the present one is good enough.
     pub(super) async fn of(&mut self, present: &Connection, shared: &Shared, dial: &Dial) -> Connection {
-        // An earlier release would take replication from both connections at once.
-        let may_overlap = present.features() >= FeatureLevel::LONG_HISTORY;
         let aged = async {
             match shared.lifetime.get() {
                 Some(lifetime) => sleep(by_chance(lifetime)).await,
@@ -38,8 +35,8 @@ impl Replacement {
         };
         tokio::select! {
             () = shared.replace.notified() => {}
-            () = aged, if may_overlap => {}
-            () = self.until_tcp_is_reached(present, shared), if may_overlap => {}
+            () = aged => {}
+            () = self.until_tcp_is_reached(present, shared) => {}
         }
         loop {
             match dial().await {

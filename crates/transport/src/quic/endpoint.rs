@@ -24,7 +24,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use weft_proto::Protocol;
 use weft_proto::hello::Hello;
 use weft_types::limits::{
     CONNECT_TIMEOUT, CONNECTION_KEEP_ALIVE, HANDSHAKE_TIMEOUT, MAX_CONNECTIONS_PER_ENDPOINT, MAX_GUEST_HANDSHAKES,
@@ -158,7 +157,7 @@ impl Endpoint {
     ) -> Result<Connection, ConnectError> {
         let after_ms = |limit: Duration| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let timed_out = |limit| ConnectError::TimedOut { address, after_ms: after_ms(limit) };
-        let dial = async |protocol| {
+        let dialing = async {
             let (path, papers) = self.towards(address);
             let wants_tcp = self.config.tcp != Tcp::Never && self.dialing.would_try(address);
             let mut client = if wants_tcp { &papers.quic_with_tcp } else { &papers.quic_only }.client.clone();
@@ -178,17 +177,11 @@ impl Endpoint {
             let mut lane = lane_of(connection, &papers)?;
             if both_want_tcp(&lane) {
                 match self.dialing.lane(lane, &papers.tcp_client).await {
-                    Ok(tcp) => return handshake::dial(tcp, (hello, protocol), expect, Rc::clone(&handler)).await,
+                    Ok(tcp) => return handshake::dial(tcp, hello, expect, Rc::clone(&handler)).await,
                     Err(quic) => lane = *quic,
                 }
             }
-            handshake::dial(lane, (hello, protocol), expect, Rc::clone(&handler)).await
-        };
-        let dialing = async {
-            match dial(Protocol::V5).await {
-                Err(ConnectError::EarlierProtocol) => dial(Protocol::V4).await,
-                dialed => dialed,
-            }
+            handshake::dial(lane, hello, expect, Rc::clone(&handler)).await
         };
         let dialed =
             tokio::time::timeout(HANDSHAKE_TIMEOUT, dialing).await.map_err(|_| timed_out(HANDSHAKE_TIMEOUT))?;

@@ -1,6 +1,7 @@
 //! What only a network lane can get wrong: certificates, versions, garbage, dead and restarted peers.
 
 use super::rig::{CLUSTER, Echo, SECOND, Server, client, client_hello, echo, endpoint, node, node_hello, run, until};
+use crate::handshake::KNOWN;
 use crate::ca::Credentials;
 use crate::connection::{Handler, NoService};
 use crate::dialer::{DialTarget, PeerHandle, PeerState};
@@ -135,7 +136,7 @@ fn another_protocol_version_is_refused_by_a_sentence_that_names_both() {
         let connection = raw(&authority.issue(&client()).unwrap(), address).await;
         let (mut sink, source) = connection.open_bi().await.unwrap();
         let hello = encode_hello_as(77, &client_hello());
-        sink.write_all(&hello_frame(FrameKind::Hello, 0, &hello)).await.unwrap();
+        sink.write_all(&hello_frame(FrameKind::Hello, KNOWN, &hello)).await.unwrap();
         let mut frames = crate::reader::FrameStream::new(crate::quic::tests_only_source(source));
         let reply = frames.next().await.unwrap().unwrap();
         match weft_proto::hello::decode_hello(&reply.payload).unwrap() {
@@ -154,7 +155,7 @@ fn garbage_and_oversize_frames_close_the_connection_with_a_reason() {
     oversize[4..8].copy_from_slice(&(MAX_FRAME_PAYLOAD_BYTES as u32 + 1).to_le_bytes());
     let too_long = FrameError::PayloadTooLong { bytes: MAX_FRAME_PAYLOAD_BYTES + 1 };
     let unexpected = ProtocolError::Unexpected("hello");
-    let second_hello = hello_frame(FrameKind::Hello, 0, &encode_hello(&client_hello()));
+    let second_hello = hello_frame(FrameKind::Hello, KNOWN, &encode_hello(&client_hello()));
     for (bytes, error) in
         [(oversize, too_long.into()), (vec![0; 64], FrameError::UnknownKind(0).into()), (second_hello, unexpected)]
     {
@@ -164,7 +165,7 @@ fn garbage_and_oversize_frames_close_the_connection_with_a_reason() {
             let connection = raw(&authority.issue(&client()).unwrap(), address).await;
             let (mut sink, _source) = connection.open_bi().await.unwrap();
             let hello = encode_hello(&client_hello());
-            sink.write_all(&hello_frame(FrameKind::Hello, 0, &hello)).await.unwrap();
+            sink.write_all(&hello_frame(FrameKind::Hello, KNOWN, &hello)).await.unwrap();
             let mut channels = Vec::new();
             for number in [1, 2] {
                 let (mut sink, source) = connection.open_bi().await.unwrap();

@@ -130,10 +130,6 @@ pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
             Err(features.to_string())
         })
     })?;
-    // The other nodes are converted among the faults that follow.
-    cluster.wait(Check::Recovery, "the first disk to get format 5", || {
-        Ok(cluster.query::<Vec<Value>>(&["disk", "list"])?.iter().any(|disk| disk["format"] == 5))
-    })?;
     lock(&turn.life.history).runs_earlier_release = false;
     Ok(())
 }
@@ -158,8 +154,7 @@ pub fn revoke(turn: &mut Turn<'_>) -> Outcome {
     let write = || cluster.run(Command::new("dd").args(["if=/dev/zero", &target, "count=1", "conv=fsync,notrunc"]));
     cluster.repeat(&format!("a write by {}", host.name), write)?;
     cluster.repeat("image list", || cluster.run(&mut cluster.weft_as(&host.identity, &["image", "list", VOLUME])))?;
-    // The second wording is that of earlier releases.
-    let is_unknown = |said: &str| said.contains("knows no identity") || said.contains("nobody called");
+    let is_unknown = |said: &str| said.contains("knows no identity");
     cluster.administer_unless(&["identity", "revoke", &host.name, "--yes"], is_unknown)?;
     cluster.wait(Check::Access, &format!("the mount of the revoked {} to fail", host.name), || {
         Ok(write()?.code.is_some_and(|code| code != 0))

@@ -129,10 +129,8 @@ fn one_box_after_the_other_is_upgraded_under_a_program_that_notices_nothing() {
     assert!(fs::read(cluster.mount().join("later")).unwrap() == pattern(2, 0, BYTES));
     assert!(fs::read(&records).unwrap() == fs::read(later.mount().join("records")).unwrap());
     a_file_grows_shrinks_and_goes(&later.mount().join("grown"), &cluster.mount().join("grown"));
-    an_earlier_mount_is_right_or_refused(&cluster, &later);
+    the_earlier_mount_pauses_for_a_snapshot_and_reads_layers(&cluster, &later);
     cluster.assert_replicas_identical();
-    // A log of protocol 4 could not take the keys of the nodes.
-    assert!(cluster.json(&["cluster", "status"])["status"]["map"]["listed"].as_array().unwrap().len() >= 3);
     cluster.stop();
     cluster.run_dev();
     assert!(fs::read(&image).unwrap() == pattern(1, 0, BYTES));
@@ -151,7 +149,7 @@ fn exchange(cluster: &mut Cluster, node: u64, program: PathBuf) {
     eprintln!("node {} leads", cluster.leader());
 }
 
-/// The commands and the mounts of both, with all that protocol 4 says or does otherwise.
+/// The commands and the mounts of both.
 fn both_releases_work(cluster: &mut Cluster, later: &Host, step: usize) {
     let mounts = [cluster.mount().to_owned(), later.mount().to_owned()];
     for (side, program) in [earlier(), weft_binary()].into_iter().enumerate() {
@@ -188,13 +186,6 @@ fn a_file_grows_shrinks_and_goes(here: &Path, there: &Path) {
 fn the_level_waits_for_the_earlier_mount(cluster: &Cluster) {
     let features = || cluster.json(&["cluster", "status"])["features"].clone();
     let known = features()["known"].clone();
-    if features()["used"] == known {
-        assert!(
-            run(Command::new(earlier()).arg("--version")).contains("protocol"),
-            "the level rose beside a mount of c2744cd"
-        );
-        return;
-    }
     let status = cluster.ok(&["cluster", "status"]);
     eprintln!("{status}");
     assert!(status.contains(&format!("every mount has this release: {} on", cluster.mount().display())));
@@ -207,22 +198,16 @@ fn the_level_waits_for_the_earlier_mount(cluster: &Cluster) {
     raised.unwrap();
 }
 
-/// The earlier release may know snapshots, or not.
-fn an_earlier_mount_is_right_or_refused(cluster: &Cluster, later: &Host) {
-    let weft = Typist(cluster.data().to_owned());
+fn the_earlier_mount_pauses_for_a_snapshot_and_reads_layers(cluster: &Cluster, later: &Host) {
     let (here, there) = (cluster.mount().join("layered"), later.mount().join("layered"));
     fs::write(&here, "aaa").unwrap();
     let mut open = fs::File::options().write(true).open(&here).unwrap();
-    let taken = weft.succeeds("snapshot create vms/layered open");
+    assert!(Typist(cluster.data().to_owned()).succeeds("snapshot create vms/layered open"));
     std::io::Write::write_all(&mut open, b"b").unwrap();
     drop(open);
-    assert!(!taken || fs::read(later.mount().join(".snapshots/open/layered")).unwrap() == b"aaa");
-    wait_until("the file to be closed", PATIENCE, || weft.succeeds("snapshot create vms/layered closed"));
+    assert_eq!(fs::read(later.mount().join(".snapshots/open/layered")).unwrap(), b"aaa");
     overwrite(&there, 2, b"c");
-    assert_eq!(fs::read(&there).unwrap(), b"bac");
-    let read = fs::read(&here);
-    eprintln!("a snapshot of what the earlier mount has open was taken: {taken}; of layers it reads {read:?}");
-    assert_eq!(read.ok(), taken.then(|| b"bac".to_vec()));
+    assert_eq!(fs::read(&here).unwrap(), b"bac");
 }
 
 /// `cargo xtask upgrade-test --all-at-once`

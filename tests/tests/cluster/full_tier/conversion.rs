@@ -1,4 +1,4 @@
-//! A cluster of an earlier release with 100,000 chunks is upgraded, and converts its disks to format 5 under a guest (docs/UPGRADE.md).
+//! A cluster of an earlier release with 100,000 chunks is stopped and upgraded, and converts its disks to format 5 under a guest (docs/UPGRADE.md).
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -63,26 +63,6 @@ fn restart(cluster: &mut Cluster, node: u64, program: PathBuf) {
     cluster.wait_healthy();
 }
 
-fn upgrade(cluster: &mut Cluster, earlier: &Path) {
-    for (node, program) in
-        [(1, weft_binary()), (1, earlier.to_owned()), (1, weft_binary()), (2, weft_binary()), (3, weft_binary())]
-    {
-        restart(cluster, node, program);
-    }
-    assert!(
-        disks(cluster).iter().all(|disk| disk["conversion"]["state"] == "waits_for_upgrade"),
-        "{:?}",
-        disks(cluster)
-    );
-    let mut take_over = std::process::Command::new(weft_binary());
-    take_over
-        .args(["mount", "--take-over", "vms"])
-        .arg(cluster.mount())
-        .arg("--cluster")
-        .arg(cluster.data().join("client-1"));
-    let _ = run(take_over.arg("--log").arg(cluster.files().join("mount.log")));
-}
-
 fn convert(cluster: &mut Cluster) {
     let (began, mut at_once) = (Instant::now(), BTreeSet::new());
     wait_until("node 2 to be half converted", PATIENCE, || {
@@ -112,7 +92,7 @@ fn a_large_cluster_is_converted_under_a_guest_and_loses_a_node_in_the_middle() {
     let earlier = std::env::var_os("WEFT_BEFORE_CONVERSION");
     let earlier =
         PathBuf::from(earlier.expect("WEFT_BEFORE_CONVERSION names the program of a release before disk format 5"));
-    let mut cluster = Cluster::start_by(earlier.clone());
+    let mut cluster = Cluster::start_by(earlier);
     let (mount, source) = (cluster.mount().to_owned(), cluster.files().join("base.img"));
     File::create(mount.join("large")).unwrap().set_len(CHUNKS << 22).unwrap();
     for (generation, snapshot) in ["a", "b"].into_iter().enumerate() {
@@ -124,6 +104,10 @@ fn a_large_cluster_is_converted_under_a_guest_and_loses_a_node_in_the_middle() {
     write(&mount.join("clone"), 3);
     image::build(&source);
     let _ = cluster.ok(&["image", "import", source.to_str().unwrap(), "vms/guest.raw"]);
+
+    cluster.stop();
+    cluster.go_on_by(weft_binary());
+    cluster.run_dev();
 
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -138,7 +122,6 @@ fn a_large_cluster_is_converted_under_a_guest_and_loses_a_node_in_the_middle() {
             }
         });
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            upgrade(&mut cluster, &earlier);
             convert(&mut cluster);
         }));
         is_done.store(true, Ordering::Relaxed);

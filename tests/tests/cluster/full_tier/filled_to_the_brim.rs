@@ -125,7 +125,9 @@ fn a_full_volume_says_so_loses_nothing_and_works_again_after_deletion() {
     wait_until("space after deletion", Duration::from_secs(90), || write_some(&again).is_ok());
     assert!(fs::read(&again).unwrap() == pattern(4, 0, 8 * PIECE));
     assert!(fs::read(&kept).unwrap() == before);
-    wait_until("the cluster to say that there is room", Duration::from_secs(60), || said_full("there is room again"));
+    wait_until("the cluster to say that there is room", Duration::from_secs(60), || {
+        said_full("there is enough free space again")
+    });
     cluster.wait_healthy();
     let is_well = || output(&mut cluster.weft(&["cluster", "health"])).status.success();
     wait_until("the cluster to call itself healthy", Duration::from_secs(60), is_well);

@@ -138,7 +138,7 @@ fn a_client_uses_what_its_token_names_until_it_is_shut_out() {
     assert!(refused.contains("revoked") && refused.contains("join again with a new token"), "{refused}");
     assert_ne!(fs::read(cluster.mount().join("disk")).unwrap(), b"gone", "who is shut out has written");
     let events = cluster.json(&["events", "--max", "1000"]).to_string();
-    assert!(events.contains("client-hv is shut out, by admin-admin"), "{events}");
+    assert!(events.contains("client-hv is revoked, by admin-admin"), "{events}");
 
     let again = Host::join(&cluster, "again", &[]);
     let vms = again.mount("vms").unwrap();

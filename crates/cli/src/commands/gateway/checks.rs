@@ -9,7 +9,7 @@ use weft_gateway::service::{Endpoint, Protocol, Service, is_in_snapshot};
 use weft_gateway::store::{MAX_SERVICES, ServiceFile};
 use weft_health::ServiceState;
 use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
-use weft_types::{Attributes, ErrorKind, FeatureLevel, FileKind, LockKind, LockOwner, LockRange};
+use weft_types::{Attributes, ErrorKind, FileKind, LockKind, LockOwner, LockRange};
 
 /// Of a LUN.
 pub const BLOCK_BYTES: u64 = 512;
@@ -126,7 +126,6 @@ fn clash(name: &str, new: &Service, other: &ServiceState) -> Option<String> {
 pub struct Surroundings {
     pub others: Vec<ServiceState>,
     node_addresses: Vec<IpAddr>,
-    is_upgraded: bool,
 }
 
 impl Surroundings {
@@ -136,7 +135,6 @@ impl Surroundings {
         Ok(Self {
             others,
             node_addresses: nodes.flat_map(|node| [node.control_address.ip(), node.data_address.ip()]).collect(),
-            is_upgraded: observed.features.used >= u64::from(FeatureLevel::SERVED_FILES.0),
         })
     }
 
@@ -171,11 +169,6 @@ impl Surroundings {
             return Err(Failure::input(format!(
                 "{address} belongs to a node: give --address an unused one, or use --listen"
             )));
-        }
-        if service.needs_this_release() && !self.is_upgraded {
-            return Err(Failure::failed(
-                "masks, snapshots and unprivileged ports need this release on every node, mount and gateway: `weft cluster status` shows what is left to upgrade",
-            ));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use weft_admin::{Admin, PATIENCE};
 use weft_client::{Client, ConnectOptions};
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_health::{Gateways, Observation, ServiceState, observe};
-use weft_types::{EventKind, FeatureLevel};
+use weft_types::EventKind;
 
 #[derive(Subcommand)]
 pub enum GatewayCommand {
@@ -105,11 +105,6 @@ fn observe_services(admin: &Admin) -> Outcome<(Vec<ServiceState>, Observation)> 
     let observed = observe(admin)?;
     let gateways = Gateways::read(admin, &observed)
         .ok_or_else(|| Failure::failed("there is no metadata leader: see `weft cluster health`"))?;
-    if observed.features.used < u64::from(FeatureLevel::GATEWAYS.0) {
-        return Err(Failure::failed(
-            "gateways need this release on every node and mount: `weft cluster status` shows what is left to upgrade",
-        ));
-    }
     match gateways.unknown.first() {
         Some((volume, why)) => Err(Failure::failed(format!("could not read the services of volume {volume}: {why}"))),
         None => Ok((gateways.services, observed)),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use weft_command::{Outcome, While};
 use weft_proto::trash::DeletedFile;
 use weft_types::Timestamp;
-use weft_volume::{Error, Volume};
+use weft_volume::Volume;
 
 /// A program deletes its next file sooner, also across a change of leaders. A person types longer.
 const GAP_MILLISECONDS: i64 = 3000;
@@ -65,10 +65,7 @@ impl Removal {
         let one_of_each: BTreeMap<_, _> = left.iter().filter_map(|(path, file)| Some((path.parent()?, file))).collect();
         let (mut missing, times) = (BTreeSet::new(), self.first.saturating_sub(GAP_MILLISECONDS)..=self.last);
         for (directory, file) in one_of_each {
-            let purged = match volume.purged_beside(file.inode).await {
-                Err(Error::NotSupported) => break,
-                purged => purged.doing("list the files that have left the trash")?,
-            };
+            let purged = volume.purged_beside(file.inode).await.doing("list the files that have left the trash")?;
             for (directory, files) in directory.ancestors().zip(purged) {
                 let of_it = files.iter().filter(|file| times.contains(&milliseconds(file.deleted)));
                 missing.extend(of_it.map(|file| directory.join(OsStr::from_bytes(&file.path))));

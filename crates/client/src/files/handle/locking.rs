@@ -174,7 +174,7 @@ impl<S: Session> OpenFile<S> {
         }
     }
 
-    /// Who has a lock in the range, whether or not that host is alive. Only a leader of an earlier release evicts a silent holder for it.
+    /// Who has a lock in the range, whether or not that host is alive.
     ///
     /// # Errors
     /// As [`Self::lock_conflict`].
@@ -183,7 +183,6 @@ impl<S: Session> OpenFile<S> {
         match self.session().query(Query::LockHolder { inode, session, owner, range }).await {
             Ok(NamespaceReply::LockConflict(holder)) => Ok(holder),
             Ok(other) => Err(unexpected(&other)),
-            Err(ErrorKind::NotSupported) => self.lock_conflict(owner, range, LockKind::Exclusive).await,
             Err(error) => Err(error),
         }
     }
@@ -196,7 +195,7 @@ impl<S: Session> OpenFile<S> {
     /// Whether a gateway's service has a lock on the file.
     ///
     /// # Errors
-    /// As every metadata request; `NotSupported` from a leader of an earlier release.
+    /// As every metadata request.
     pub async fn is_locked_by_service(&self) -> Result<bool, ErrorKind> {
         match self.session().query(Query::LockingServices { inode: self.inode() }).await? {
             NamespaceReply::Sessions(services) => Ok(!services.is_empty()),

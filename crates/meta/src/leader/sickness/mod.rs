@@ -21,6 +21,7 @@ use crate::command::Command;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use crate::quarantine::wait_of;
+use crate::replay;
 use disks::DiskWatch;
 use exclusion::{Stages, Standing};
 use links::LinkWatch;
@@ -30,7 +31,7 @@ use weft_proto::control::SetChange;
 use weft_proto::sickness::{Quarantine, QuarantineStage, SicknessReport, Suspect, Symptom, Vitals};
 use weft_types::limits::{MAX_NODES, REPLACE_AFTER, SESSION_SILENT_AFTER};
 use weft_types::map::{DiskState, NodeState};
-use weft_types::{BootTime, FeatureLevel, NodeId, SessionId};
+use weft_types::{BootTime, NodeId, SessionId};
 
 /// A suspect that is still sick so long after its primaries began to move leaves the write path.
 const EXCLUDED_AFTER: Duration = Duration::from_secs(5);
@@ -178,7 +179,7 @@ impl Sickness {
         for outages in facts.outages.iter().filter(|outages| !outages.lapsed_at_seconds.is_empty()) {
             let node = outages.node;
             if self.is_overloaded(now) {
-                if facts.features >= FeatureLevel::SAFEGUARDS {
+                if facts.features >= replay::SAFEGUARDS {
                     propose.propose(Topic::ExcuseLapses(node), Command::ExcuseLapses { node });
                 }
             } else if outages.awaits_quarantine && lapses::stands_out(facts, outages) {

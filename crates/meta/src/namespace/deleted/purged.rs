@@ -8,12 +8,13 @@ use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
 use weft_proto::trash::{PathDirectory, PurgedFile};
 use weft_types::limits::MAX_SNAPSHOT_PATH_BYTES;
-use weft_types::{FeatureLevel, InodeNumber, VolumeId};
+use weft_types::{InodeNumber, VolumeId};
 
 /// The latest, of one directory.
 const MOST_PURGED: usize = 16;
@@ -31,7 +32,7 @@ fn add(space: &mut Space<'_, '_>, directory: InodeNumber, files: Vec<PurgedFile>
 
 pub(in crate::namespace) fn note(space: &mut Space<'_, '_>, deletion: &Deletion) -> Result<(), Fault> {
     let Origin::Entry { parent, name } = &deletion.origin else { return Ok(()) };
-    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY || planted(Mutant::PurgeWithoutWord) {
+    if feature_level(space.txn)? < replay::LONG_HISTORY || planted(Mutant::PurgeWithoutWord) {
         return Ok(());
     }
     add(space, *parent, vec![PurgedFile { path: name.clone(), deleted: deletion.at }])

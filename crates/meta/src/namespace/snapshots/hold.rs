@@ -14,6 +14,7 @@ use crate::layers;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::opens::openers;
 use crate::records::{InodeBody, InodeRecord, SessionRecord};
+use crate::replay;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
@@ -22,7 +23,7 @@ use std::collections::BTreeSet;
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{HoldState, NamePath, NewName, SealInto};
 use weft_types::limits::{MAX_LAYERS, MAX_LAYERS_WHILE_FLATTENED};
-use weft_types::{ErrorKind, FeatureLevel, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Hold {
@@ -76,7 +77,7 @@ pub(super) fn begin(
     let way = names[..=path.len()].iter().filter_map(|name| name.place.clone()).collect();
     // A clone can exceed the quota half way, so it is made by one command.
     let has_steps = matches!(into, SealInto::Snapshot(_) | SealInto::PartialSnapshot(_))
-        && feature_level(space.txn)? >= FeatureLevel::PROGRAMS;
+        && feature_level(space.txn)? >= replay::PROGRAMS;
     let may_leave_out =
         matches!(into, SealInto::PartialSnapshot(_)) && names[path.len()].inode.kind == FileKind::Directory;
     let most_layers = match into {

@@ -6,13 +6,14 @@ use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::xattrs;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use std::collections::BTreeSet;
 use weft_proto::namespace::XattrMode;
 use weft_proto::snapshots::{LEFT_OUT_ATTRIBUTE, Snapshot};
 use weft_types::limits::MAX_XATTR_VALUE_BYTES;
-use weft_types::{ErrorKind, FeatureLevel, InodeNumber};
+use weft_types::{ErrorKind, InodeNumber};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct LeftOut {
@@ -50,7 +51,7 @@ impl LeftOut {
 }
 
 pub(super) fn check_roll_back(space: &Space<'_, '_>, snapshot: &Snapshot, path: &[Vec<u8>]) -> Result<(), Fault> {
-    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+    if feature_level(space.txn)? < replay::LONG_HISTORY {
         return Ok(());
     }
     let paths: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, snapshot.directory, LEFT_OUT_ATTRIBUTE))?;

@@ -8,11 +8,12 @@ use crate::features::feature_level;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::opens::openers;
 use crate::namespace::pins;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use std::collections::BTreeSet;
 use weft_proto::snapshots::Snapshot;
-use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
+use weft_types::{ErrorKind, FileKind, InodeNumber};
 
 pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[Vec<u8>]) -> Result<(), Fault> {
     if !path.starts_with(&snapshot.path) {
@@ -39,7 +40,7 @@ pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[
     };
     staying.values().try_for_each(|directory| tree::touch_directory(space, *directory))?;
     saved.copy_rest(space, staying, CopyAs::Clone)?;
-    if feature_level(space.txn)? < FeatureLevel::FIRM_PINS || planted(Mutant::RollBackUnpins) {
+    if feature_level(space.txn)? < replay::FIRM_PINS || planted(Mutant::RollBackUnpins) {
         return Ok(());
     }
     for name in former {

@@ -11,6 +11,7 @@ use crate::mutants::{Mutant, planted};
 use crate::namespace::remove;
 use crate::namespace::served::Claims;
 use crate::records::{InodeBody, InodeRecord};
+use crate::replay;
 use crate::space::{Space, add_link, check_name, directory_body, touch};
 use crate::txn::Fault;
 use crate::view::View;
@@ -19,7 +20,7 @@ use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, NewName, RECEIVING_DIRECTORY};
 use weft_proto::upkeep::Limit;
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_SNAPSHOT_PATH_BYTES, MAX_SNAPSHOT_XATTR_BYTES};
-use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
+use weft_types::{ErrorKind, FileKind, InodeNumber};
 
 pub(super) struct Name {
     /// The top of the tree has none.
@@ -125,8 +126,8 @@ impl Tree {
 
 /// Of the names in the root of a volume.
 pub(super) fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fault> {
-    let is_of_gateways = name == GATEWAYS_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::GATEWAYS;
-    let is_of_ha = name == HA_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::HIGH_AVAILABILITY;
+    let is_of_gateways = name == GATEWAYS_DIRECTORY.as_bytes() && feature_level(space.txn)? >= replay::GATEWAYS;
+    let is_of_ha = name == HA_DIRECTORY.as_bytes() && feature_level(space.txn)? >= replay::HIGH_AVAILABILITY;
     Ok(is_of_gateways || is_of_ha || name == RECEIVING_DIRECTORY.as_bytes())
 }
 
@@ -164,7 +165,7 @@ pub(super) fn check_free(space: &Space<'_, '_>, to: &NewName) -> Result<(), Faul
 pub(super) fn clone_to(space: &mut Space<'_, '_>, source: InodeNumber, to: &NewName) -> Result<NamespaceReply, Fault> {
     check_free(space, to)?;
     let clone = Tree::read(space, source, &[])?.copy_to(space, to, CopyAs::Clone)?;
-    if feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY {
+    if feature_level(space.txn)? >= replay::LONG_HISTORY {
         note_clone(space, clone, to)?;
     }
     Ok(NamespaceReply::Record(space.record(clone)?))

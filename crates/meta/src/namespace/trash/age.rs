@@ -7,10 +7,11 @@ use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::deleted::Deletion;
+use crate::replay;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
-use weft_types::{FeatureLevel, Timestamp, VolumeId};
+use weft_types::{Timestamp, VolumeId};
 
 const HOUR_SECONDS: u64 = 3600;
 /// So long a file stays while any disk space is left: whoever has deleted it by mistake needs the time to notice.
@@ -29,7 +30,7 @@ pub(super) struct Age {
 /// Notes the hour of a file that has none.
 pub(super) fn begin(space: &mut Space<'_, '_>, number: u64) -> Result<(), Fault> {
     let key = keys::trash_hour(space.volume, number);
-    if feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY && space.txn.get(&key)?.is_none() {
+    if feature_level(space.txn)? >= replay::LONG_HISTORY && space.txn.get(&key)?.is_none() {
         let hour = space.txn.counter(keys::HOUR)?;
         space.txn.put(key, &hour)?;
     }

@@ -7,7 +7,6 @@ use crate::known::is_known_by;
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use weft_proto::Protocol;
 use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
 use weft_proto::control::ControlRequest;
 use weft_proto::namespace::Mutation;
@@ -33,7 +32,6 @@ pub(crate) struct Caller {
     pub(crate) address: Option<SocketAddr>,
     /// What its release knows.
     pub(crate) features: FeatureLevel,
-    pub(crate) protocol: Protocol,
 }
 
 impl Caller {
@@ -90,12 +88,6 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
                 ),
             ..
         } if matches!(peer.role, PeerRole::Client(_)) => Err(refused("this needs the administrator's identity")),
-        // The mount itself makes root nobody.
-        ControlRequest::OpenSession { volume_name, .. }
-            if caller.protocol == Protocol::V4 && access_to(caller, volume_name, map).1 =>
-        {
-            Err(refused("this release cannot squash root: install the release that the nodes run"))
-        }
         ControlRequest::Running { process: Process::MonitorOf(node), .. }
         | ControlRequest::Report(Report::Alarms { monitor: Process::MonitorOf(node), .. }) => is_node(peer, *node),
         ControlRequest::Running { process: Process::MonitorOn(_), .. }
@@ -295,19 +287,12 @@ mod tests {
             keys: vec![KeyId(u128::from(id))],
             address: None,
             features: FeatureLevel::KNOWN,
-            protocol: Protocol::V5,
         }
     }
 
     fn client() -> Caller {
         let identity = PeerIdentity::client(CLUSTER, PeerName::new("hv").unwrap());
-        Caller {
-            identity,
-            keys: vec![KeyId(100)],
-            address: None,
-            features: FeatureLevel::KNOWN,
-            protocol: Protocol::V5,
-        }
+        Caller { identity, keys: vec![KeyId(100)], address: None, features: FeatureLevel::KNOWN }
     }
 
     fn map() -> ClusterMap {

@@ -17,7 +17,7 @@ use weft_transport::{
     Channel, Connection, Credentials, Endpoint, EndpointConfig, Handler, Hello, Message, PeerHandle, PeerRole, Replier,
     Service,
 };
-use weft_types::{FeatureLevel, NodeId};
+use weft_types::NodeId;
 
 /// Probes that the client network has missed. With one every 100 ms, the switch comes before a follower stands for election.
 const MISSED_UNTIL_SWITCH: u32 = 3;
@@ -134,9 +134,6 @@ impl SecondNetwork {
 
     /// Sends a probe on the client network. Its answer is the peer's address here.
     pub(crate) fn probe_client_network(self: &Rc<Self>, node: NodeId, client: SocketAddr, connection: &Connection) {
-        if connection.features() < FeatureLevel::NODE_DESCRIPTIONS {
-            return self.forget(node);
-        }
         if self.without_address.borrow().get(&node) == Some(connection) {
             return;
         }

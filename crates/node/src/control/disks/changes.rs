@@ -4,7 +4,6 @@
 //! released. Must not know: where replicas are placed.
 
 use crate::bridge::ToData;
-use crate::control::cluster::compatibility::{features_in_use, has_log_of_protocol_4};
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::DataLink;
 use crate::control::leader::route::{Retry, Route};
@@ -17,11 +16,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::admin::{AdminReply, DiskReport};
 use weft_proto::control::{ControlReply, ControlRequest};
-use weft_proto::protocol4::upgrade_first;
 use weft_proto::provisioning::NewDisk;
 use weft_raft::MetaGroup;
 use weft_types::map::{DiskRecord, DiskState};
-use weft_types::{DiskId, ErrorKind, FeatureLevel};
+use weft_types::{DiskId, ErrorKind};
 
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,7 +48,6 @@ impl Disks {
 
     /// The checks of [`Self::add`], without a change.
     pub(crate) async fn check(&self, new: NewDisk) -> Result<(), ErrorKind> {
-        self.check_features(&new)?;
         let (changes, map) = (self.changes.clone(), self.maps.current());
         let report = self.data.ask(ASK_TIMEOUT, |reply| ToData::Report { reply }).await;
         // A new directory may take the place of a failed disk on the same file system.
@@ -77,35 +74,21 @@ impl Disks {
         }
     }
 
-    fn check_features(&self, new: &NewDisk) -> Result<(), ErrorKind> {
-        let is_plain = new.class.is_none() && new.journal.is_none();
-        if is_plain || features_in_use(&self.group) >= FeatureLevel::PROVISIONING {
-            Ok(())
-        } else {
-            Err(upgrade_first())
-        }
-    }
-
     async fn make(&self, new: NewDisk) -> Result<DiskId, ErrorKind> {
         let Some(incarnation) = self.local.incarnation() else {
             return Err(ErrorKind::Unavailable("this node has yet to open its disks".to_owned()));
         };
-        if has_log_of_protocol_4(&self.group) {
-            return Err(upgrade_first());
-        }
         self.check(new.clone()).await?;
         let (changes, label) = (self.changes.clone(), new.class);
-        let format = crate::new_format::at_level(features_in_use(&self.group));
         // Its journal is filled with zeros, which takes seconds.
-        let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new), format);
+        let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new));
         let made = tokio::task::spawn_blocking(add).await.map_err(failed)?;
         let opened = made.map_err(|error| ErrorKind::Invalid(error.to_string()))?;
         let (disk, capacity_bytes, path) = (opened.id, opened.usable_bytes(), opened.path.clone());
         let (done, taken) = oneshot::channel();
         self.data.send(ToData::AddDisk { disk: Box::new(opened), done }).await;
         taken.await.map_err(failed)?.map_err(failed)?;
-        if features_in_use(&self.group) >= FeatureLevel::PROVISIONING
-            && let Some(detected) = self.detect(path).await
+        if let Some(detected) = self.detect(path).await
             && let Err(why) = self.describe(disk, detected, label).await
         {
             // Without its label the disk could take the wrong replicas. It registers with the node's next start.
@@ -123,8 +106,7 @@ impl Disks {
 
     /// Tells the leader the capacity of each disk whose file system was resized. `df`, health and placement go by the map.
     pub(crate) async fn report_resized(&self) {
-        let used = features_in_use(&self.group);
-        let Some(incarnation) = self.local.incarnation().filter(|_| used >= FeatureLevel::DISK_RESIZE) else { return };
+        let Some(incarnation) = self.local.incarnation() else { return };
         let (reply, report) = oneshot::channel();
         self.data.send(ToData::Report { reply }).await;
         let Ok(report) = report.await else { return };

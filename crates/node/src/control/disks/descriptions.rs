@@ -4,7 +4,6 @@
 
 use super::changes::{ASK_TIMEOUT, Disks};
 use crate::bridge::ToData;
-use crate::control::cluster::compatibility::features_in_use;
 use crate::control::leader::route::Retry;
 use crate::devices;
 use std::collections::BTreeMap;
@@ -12,9 +11,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_types::DiskId;
 use weft_types::devices::{Detected, DeviceClass};
 use weft_types::map::DiskState;
-use weft_types::{DiskId, FeatureLevel};
 
 /// While a disk is not described: a volume with a class cannot be created on it.
 const EAGER_PAUSE: Duration = Duration::from_millis(200);
@@ -27,11 +26,8 @@ impl Disks {
         let mut pause = EAGER_PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            let is_possible =
-                features_in_use(&self.group) >= FeatureLevel::PROVISIONING && self.local.incarnation().is_some();
-            pause = match is_possible {
-                true if self.describe_all(&mut known).await => IDLE_PAUSE,
-                // An upgrade of the other nodes may take days.
+            pause = match self.local.incarnation() {
+                Some(_) if self.describe_all(&mut known).await => IDLE_PAUSE,
                 _ => pause.mul_f64(1.05).min(IDLE_PAUSE),
             };
         }

@@ -3,7 +3,6 @@
 //! Guarantees: a token is consumed in the same commit that admits its bearer; a request that cannot be signed consumes nothing.
 //! Must not know: how the token reached the leader.
 
-use crate::control::cluster::compatibility::has_log_of_protocol_4;
 use crate::control::cluster::peers::Peers;
 use crate::control::leader::leadership::Leadership;
 use crate::control::leader::replies::unreadable;
@@ -13,9 +12,9 @@ use std::rc::{Rc, Weak};
 use weft_meta::command::NewNode;
 use weft_meta::records::ClusterRecord;
 use weft_meta::{Command, CommandReply, read};
+use weft_proto::PROTOCOL_VERSION;
 use weft_proto::admin::{JoinReply, JoinRequest};
 use weft_proto::control::{ControlReply, ControlRequest};
-use weft_proto::{PROTOCOL_VERSION, Protocol};
 use weft_raft::MetaGroup;
 use weft_transport::PeerIdentity;
 use weft_transport::ca::{Authority, key_of};
@@ -65,11 +64,7 @@ pub(crate) struct Joining {
 impl Joining {
     /// On the leader.
     pub(crate) async fn admit(&self, request: JoinRequest) -> ControlReply {
-        let can_take_part = match Protocol::of_version(request.protocol_version) {
-            Some(Protocol::V4) => request.control_address.is_none() || has_log_of_protocol_4(&self.group),
-            protocol => protocol.is_some(),
-        };
-        if !can_take_part {
+        if request.protocol_version != PROTOCOL_VERSION {
             return reply(refused(&format!(
                 "this cluster speaks protocol version {PROTOCOL_VERSION}, the joining process version {}: use the same release",
                 request.protocol_version

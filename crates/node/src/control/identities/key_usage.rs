@@ -4,7 +4,6 @@
 //! and only while there is a leader (decision 0042). Must not know: what an identity permits.
 
 use crate::control::access::authorization::Caller;
-use crate::control::cluster::compatibility::has_log_of_protocol_4;
 use crate::control::leader::leadership::Leadership;
 use crate::control::local_node::LocalNode;
 use std::cell::RefCell;
@@ -14,7 +13,7 @@ use std::time::Duration;
 use weft_clock::{boot_time, key_hour, until_multiple_of};
 use weft_meta::Command;
 use weft_meta::command::HeardMember;
-use weft_raft::{GroupError, MetaGroup};
+use weft_raft::GroupError;
 use weft_types::KeyId;
 use weft_types::limits::MAX_IDENTITIES;
 
@@ -35,13 +34,12 @@ pub(crate) struct KeyUsage {
     /// Keys that were used in this hour, each with its member.
     heard: RefCell<BTreeMap<KeyId, String>>,
     local: Rc<LocalNode>,
-    group: MetaGroup,
     leader: Rc<Leadership>,
 }
 
 impl KeyUsage {
-    pub(crate) fn new(local: Rc<LocalNode>, group: MetaGroup, leader: Rc<Leadership>) -> Self {
-        Self { heard: RefCell::default(), local, group, leader }
+    pub(crate) fn new(local: Rc<LocalNode>, leader: Rc<Leadership>) -> Self {
+        Self { heard: RefCell::default(), local, leader }
     }
 
     pub(crate) fn note(&self, caller: &Caller) {
@@ -66,7 +64,7 @@ impl KeyUsage {
         let mut hour_began = None;
         loop {
             tokio::time::sleep(until_multiple_of(LOOK_INTERVAL)).await;
-            if !self.leader.is_leading() || has_log_of_protocol_4(&self.group) {
+            if !self.leader.is_leading() {
                 (told, hour_began) = (BTreeSet::new(), None);
                 self.heard.take();
                 continue;

@@ -22,7 +22,7 @@ use tokio::sync::{broadcast, oneshot};
 use weft_clock::{boot_time, until_multiple_of};
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Patience, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
-use weft_meta::{Command, CommandReply, StateError, earlier, read};
+use weft_meta::{Command, CommandReply, StateError, read, replay};
 use weft_proto::admin::PendingRebuild;
 use weft_proto::control::ControlReply;
 use weft_raft::{Changes, GroupError, MetaGroup, StateView};
@@ -262,7 +262,7 @@ impl Leadership {
                 self.seen.set(seen);
                 self.term.set(Some(term));
                 self.began.set(boot_time());
-                self.name_leases.replace(NameLeases::new(term, facts.features, boot_time()));
+                self.name_leases.replace(NameLeases::new(term, boot_time()));
                 self.step(LeaderEvent::BecameLeader { facts });
             }
             Err(error) => self.exit.end(Exit::NeedsAPerson(error.to_string())),
@@ -304,7 +304,7 @@ impl Leadership {
             }
             if leads && !self.is_leading() {
                 // Everything that was committed before is applied after this.
-                let confirmed = self.group.linearizable().await.is_ok();
+                let confirmed = self.group.linearizable().await.is_ok() && self.leave_old_levels().await;
                 let still = self.group.status();
                 if confirmed && still.is_leader() && still.term == now.term {
                     self.begin(now.term);
@@ -315,6 +315,25 @@ impl Leadership {
             }
             if status.changed().await.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Whether the cluster has the lowest feature level that this release serves. Metadata of an older release are raised to it.
+    async fn leave_old_levels(&self) -> bool {
+        match self.group.read(|view| replay::raise_to_oldest_peer(view)) {
+            Ok(None) => true,
+            Ok(Some(raise)) => {
+                let reply = self.group.propose(raise).await;
+                tracing::info!(
+                    ?reply,
+                    "the metadata are of a release before 0.4.0, and are raised to its feature level"
+                );
+                matches!(reply, Ok(CommandReply::Done))
+            }
+            Err(error) => {
+                self.exit.end(Exit::NeedsAPerson(error.to_string()));
+                false
             }
         }
     }
@@ -395,12 +414,12 @@ impl Leadership {
             Command::StrikeSession { .. } => (
                 EventKind::SessionUnresponsive,
                 format!(
-                    "{host} was not heard for {seconds}, and something that session {session} has is wanted: it is fenced"
+                    "{host} was silent for {seconds}, and another client needs what session {session} holds: the session is fenced"
                 ),
             ),
             _ => (
                 EventKind::SessionReleased,
-                format!("what session {session} of {host} had is free for others, {seconds} after it was last heard"),
+                format!("what session {session} of {host} held is released, {seconds} after its last heartbeat"),
             ),
         })
     }
@@ -440,10 +459,6 @@ impl Leadership {
 
     /// Commits a command; the leader machine knows of its effect before the caller does.
     pub(crate) async fn commit(self: &Rc<Self>, command: Command) -> Result<CommandReply, GroupError> {
-        let command = match self.group.read(|view| earlier::for_every_box(view, command)) {
-            Ok(command) => command,
-            Err(why) => return Ok(CommandReply::Refused(why)),
-        };
         let reply = self.group.propose(command).await;
         self.on_applied();
         reply

@@ -12,7 +12,7 @@ use weft_proto::control::ControlReply;
 use weft_proto::names::{Fact, NameLease, NamesVersion, Tenant};
 use weft_proto::namespace::{NamespaceReply, Notice};
 use weft_types::limits::{MAX_CACHED_INODES, MAX_NAME_CHANGES, NAME_LEASE, NAME_LEASE_MARGIN};
-use weft_types::{BootTime, ErrorKind, FeatureLevel, FileKind, InodeNumber, SessionId, VolumeId};
+use weft_types::{BootTime, ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
 
 /// The cache of a mount that asks nothing for so long is not followed any more.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
@@ -60,7 +60,6 @@ pub struct Asker {
     pub volume: VolumeId,
     pub tenant: Option<Tenant>,
     pub subject: Option<Subject>,
-    pub knows: FeatureLevel,
 }
 
 impl Asker {
@@ -104,11 +103,10 @@ impl Holder {
 }
 
 impl NameLeases {
-    /// This node begins to lead a cluster that uses so much.
+    /// This node begins to lead.
     #[must_use]
-    pub fn new(term: u64, used: FeatureLevel, now: BootTime) -> Self {
-        let waits = used >= FeatureLevel::NAME_LEASES && !planted(Mutant::ForgetEarlierLeases);
-        let earlier_end = if waits { lease_end(now) } else { BootTime::ZERO };
+    pub fn new(term: u64, now: BootTime) -> Self {
+        let earlier_end = if planted(Mutant::ForgetEarlierLeases) { BootTime::ZERO } else { lease_end(now) };
         Self { version: NamesVersion { term, changes: 0 }, earlier_end, holders: BTreeMap::new() }
     }
 
@@ -180,9 +178,7 @@ impl NameLeases {
         now: BootTime,
     ) -> Result<Option<NameLease>, StateError> {
         let (Some(Tenant { session, heard }), volume) = (asker.tenant, asker.volume) else { return Ok(None) };
-        // A leader of an earlier release would not wait for the leases of this one.
         if !self.holders.contains_key(&session)
-            && read::feature_level(view)? >= FeatureLevel::NAME_LEASES
             && read::session(view, session)?.is_some_and(|record| record.volume == volume)
         {
             self.version.changes += 1;
@@ -199,20 +195,15 @@ impl NameLeases {
         holder.unheard.retain(|_, changed| *changed > heard);
         let mut facts = cached::facts(view, volume, holder.unheard.keys().chain(&asker.subject).chain(listed))?;
         let mut alone = Vec::new();
-        let reads_locally = asker.knows.min(read::feature_level(view)?) >= FeatureLevel::LOCAL_READS;
         for fact in &facts {
             match fact {
                 Fact::Inode { record, .. } => {
                     let (inode, is_file) = (record.attributes.inode, record.attributes.kind == FileKind::Regular);
                     holder.inodes.insert(inode);
-                    if is_file
-                        && asker.knows >= FeatureLevel::READ_AHEAD
-                        && cached::is_alone(view, volume, session, inode)?
-                    {
+                    if is_file && cached::is_alone(view, volume, session, inode)? {
                         alone.push(Fact::Alone(inode));
                     }
                     if is_file
-                        && reads_locally
                         && (cached::has_no_other_writer(view, volume, session, inode)?
                             || planted(Mutant::OverlookOpenWriter))
                     {
@@ -230,9 +221,7 @@ impl NameLeases {
             }
         }
         facts.append(&mut alone);
-        if reads_locally {
-            facts.push(Fact::Map(read::map_version(view)?));
-        }
+        facts.push(Fact::Map(read::map_version(view)?));
         if planted(Mutant::TellChangesOnce) {
             holder.unheard.clear();
         }
@@ -277,7 +266,7 @@ mod tests {
     fn a_new_leader_answers_only_after_the_leases_of_the_earlier_one_have_ended() {
         let waits_until = |mutant| {
             plant(mutant);
-            let leases = NameLeases::new(2, FeatureLevel::NAME_LEASES, NOW);
+            let leases = NameLeases::new(2, NOW);
             leases.waits_until(&Barrier { debts: Vec::new(), earlier_end: leases.earlier_end }, NOW)
         };
         assert!(waits_until(None) > Some(NOW + NAME_LEASE));
@@ -289,7 +278,7 @@ mod tests {
         let next_change_waits = |mutant| {
             plant(mutant);
             let (session, version) = (SessionId(1), |changes| NamesVersion { term: 1, changes });
-            let mut leases = NameLeases::new(1, FeatureLevel::NAME_LEASES, BootTime::ZERO);
+            let mut leases = NameLeases::new(1, BootTime::ZERO);
             // The mount was recalled at version 3, and got a new lease at version 5 before its answer arrives.
             leases.version = version(5);
             leases

@@ -5,7 +5,6 @@
 
 use super::admission::Admission;
 use crate::bridge::{DataFacts, ToData};
-use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::{DataLink, OpenedData};
 use crate::control::exit::{Exit, ExitSignal};
@@ -20,7 +19,7 @@ use tokio::sync::{Semaphore, oneshot};
 use weft_clock::{boot_time, until_multiple_of};
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
 use weft_types::limits::{HEARTBEAT_INTERVAL, NODE_LEASE};
-use weft_types::{ErrorKind, FeatureLevel, Incarnation, StartId};
+use weft_types::{ErrorKind, Incarnation, StartId};
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -129,11 +128,7 @@ impl Registration {
         let DataFacts { reachable, free_bytes, vitals, .. } = self.data.facts();
         let applied = self.data.applied();
         let request = NodeHeartbeat { node: self.local.id, incarnation, applied, reachable, free_bytes };
-        let request = if features_in_use(&self.map_feed.group) >= FeatureLevel::QUARANTINE {
-            ControlRequest::HeartbeatWithVitals(request, vitals)
-        } else {
-            ControlRequest::Heartbeat(request)
-        };
+        let request = ControlRequest::HeartbeatWithVitals(request, vitals);
         // Before anything else happens to it: the lease runs from here.
         let sent = boot_time();
         match self.route.ask_leader(request, HEARTBEAT_TIMEOUT, Retry::Always).await {
@@ -152,11 +147,7 @@ impl Registration {
     /// Gives the lease back by a commit, so that nobody waits for it to lapse.
     pub(crate) async fn surrender(&self) {
         let Some(incarnation) = self.local.incarnation() else { return };
-        let request = if features_in_use(&self.map_feed.group) >= FeatureLevel::SAFEGUARDS {
-            ControlRequest::StoppedCleanly { node: self.local.id, incarnation }
-        } else {
-            ControlRequest::SurrenderLease { node: self.local.id, incarnation }
-        };
+        let request = ControlRequest::StoppedCleanly { node: self.local.id, incarnation };
         match self.route.ask_leader(request, SURRENDER_TIMEOUT, Retry::Always).await {
             Ok(ControlReply::Done) => tracing::info!(%incarnation, "lease surrendered"),
             Ok(other) => tracing::warn!(?other, "the lease could not be surrendered; it lapses by itself"),

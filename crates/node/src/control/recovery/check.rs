@@ -5,7 +5,6 @@
 
 use super::metadata_copies::MetadataCopies;
 use crate::bridge::ToData;
-use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::cluster::peers::Peers;
 use crate::control::data_link::DataLink;
@@ -25,7 +24,7 @@ use weft_proto::check::{
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::MetaGroup;
 use weft_types::map::{VolumeRecord, VolumeState};
-use weft_types::{ChunkId, Epoch, ErrorKind, FeatureLevel, PgId, VolumeId};
+use weft_types::{ChunkId, Epoch, ErrorKind, PgId, VolumeId};
 
 const LOOK: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(1);
@@ -126,11 +125,6 @@ impl Checks {
                 return AdminReply::Failed(ErrorKind::Busy("the leader has changed: check again".to_owned()));
             }
             None => {}
-        }
-        if features_in_use(&self.group) < FeatureLevel::CHECKED_RECOVERY {
-            let why =
-                "the check needs this release on every node and mount: `weft cluster status` says which are older";
-            return AdminReply::Failed(ErrorKind::Refused(why.to_owned()));
         }
         if !self.is_running.replace(true) {
             let checks = Rc::clone(self);

@@ -7,7 +7,7 @@ use super::digests::Digests;
 use super::node_report::NodeReporter;
 use crate::bridge::ToData;
 use crate::control::access::authorization::{Caller, shown_to};
-use crate::control::cluster::compatibility::{features_in_use, has_log_of_protocol_4};
+use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::DataLink;
 use crate::control::disks::changes::Disks;
@@ -21,7 +21,6 @@ use crate::control::sessions::file_activity::FileActivity;
 use crate::control::sessions::programs::Programs;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use weft_clock::boot_time;
@@ -34,8 +33,6 @@ use weft_proto::admin::{
     AdminReply, AdminRequest, ClusterStatus, PlacementReport, ReplicaMove, SessionSummary, TokenRole,
 };
 use weft_proto::control::ControlReply;
-use weft_proto::programs::Process;
-use weft_proto::protocol4::upgrade_first;
 use weft_proto::provisioning::NewDisk;
 use weft_raft::{GroupError, MetaGroup, SavedPiece, StateView};
 use weft_transport::ca::fingerprint;
@@ -43,11 +40,9 @@ use weft_transport::identity::{MAX_PEER_NAME_BYTES, PeerName};
 use weft_transport::token::{MAX_TOKEN_ADDRESSES, Token};
 use weft_types::access::Rights;
 use weft_types::map::{NodeState, PgRecord};
-use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel, KeyId};
+use weft_types::{DiskId, ErrorKind, EventKind, KeyId};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For the commands of earlier releases, which ask only once.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// A verification reads one page of a replica, and may repair all of it.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest life of a join token.
@@ -99,14 +94,7 @@ impl Admin {
                 Ok(answer.map_or_else(no_data, AdminReply::Heal))
             }
             AdminRequest::Digest { volume, id } => Ok(self.digests.ask(&self.data, volume, id).await),
-            AdminRequest::ReplicaDigests { volume } => {
-                let progress = Arc::default();
-                let answer = self
-                    .data
-                    .ask(DIGEST_TIMEOUT, |reply| ToData::Digests { volume, progress: Arc::downgrade(&progress), reply })
-                    .await;
-                Ok(answer.map_or_else(no_data, AdminReply::Digests))
-            }
+            AdminRequest::ReplicaDigests { .. } => Ok(AdminReply::Failed(ErrorKind::NotSupported)),
             AdminRequest::VerifyReplica(request) => {
                 let answer = self.data.ask(VERIFY_TIMEOUT, |reply| ToData::Verify { request, reply }).await;
                 Ok(answer
@@ -171,16 +159,14 @@ impl Admin {
                 self.current(|view| locks::list(view, volume)).await.map(AdminReply::Locks)
             }
             AdminRequest::ListTokens => self.current(|view| read::tokens(view)).await.map(AdminReply::Tokens),
-            AdminRequest::Events { after, max } if caller.features >= FeatureLevel::TYPED_EVENTS => {
+            AdminRequest::Events { after, max } => {
                 let mut events = self.current(|view| read::typed_events(view, after, max)).await?;
                 for event in &mut events {
                     event.kind = event.kind.filter(|kind| kind.is_known_at(caller.features));
                 }
                 Ok(AdminReply::TypedEvents(events))
             }
-            AdminRequest::Events { after, max } => {
-                self.current(|view| read::events(view, after, max)).await.map(AdminReply::Events)
-            }
+
             AdminRequest::CreateVolume { name, replicas, chunk_size, ack, pg_count } => {
                 self.change(who, Command::CreateVolume { name, replicas, chunk_size, ack, pg_count }).await
             }
@@ -207,9 +193,6 @@ impl Admin {
             AdminRequest::ListIdentities => {
                 self.current(|view| read::identities(view)).await.map(AdminReply::Identities)
             }
-            AdminRequest::ReplaceAuthority { .. } if has_log_of_protocol_4(&self.group) => {
-                Ok(AdminReply::Failed(upgrade_first()))
-            }
             AdminRequest::ReplaceAuthority { former } => Ok(match self.ca_rotation.replace(who, former).await {
                 Ok(waits_for) => AdminReply::AuthorityReplaced { waits_for },
                 Err(why) => AdminReply::Failed(ErrorKind::Io(why)),
@@ -231,13 +214,7 @@ impl Admin {
             AdminRequest::ForceReplica { pg, disk, loss_generation } => {
                 self.change(who, Command::ForceStale { pg, disk, loss_generation }).await
             }
-            AdminRequest::Use => {
-                // In earlier releases, only a monitor asks this with a node's identity.
-                if let Some(node) = caller.identity.as_node() {
-                    self.programs.heard(boot_time(), Process::MonitorOf(node), caller.features);
-                }
-                Ok(AdminReply::Use(self.file_activity.lately(boot_time())))
-            }
+            AdminRequest::Use => Ok(AdminReply::Use(self.file_activity.lately(boot_time()))),
             AdminRequest::Waits => Ok(AdminReply::Waits(self.file_activity.waits(boot_time()))),
             AdminRequest::Upkeep => self.upkeep().await,
             AdminRequest::ContestedImages => {
@@ -263,19 +240,9 @@ impl Admin {
                 }
             }
             AdminRequest::Programs => Ok(AdminReply::Programs(self.programs.lately(boot_time()))),
-            // No replica moves yet, so nobody is to wait for that.
-            AdminRequest::Placement { .. } if has_log_of_protocol_4(&self.group) => {
-                Ok(AdminReply::Failed(upgrade_first()))
-            }
             AdminRequest::Placement { drain } => self.placement(drain).await,
             AdminRequest::Sickness => Ok(AdminReply::Sickness(Box::new(self.leader.sickness()))),
-            AdminRequest::Readmit { .. } if features_in_use(&self.group) < FeatureLevel::QUARANTINE => {
-                Ok(AdminReply::Failed(upgrade_first()))
-            }
             AdminRequest::Readmit { node: of } => self.change(who, Command::Readmit { node: of }).await,
-            AdminRequest::SetQuarantine { .. } if features_in_use(&self.group) < FeatureLevel::SAFEGUARDS => {
-                Ok(AdminReply::Failed(upgrade_first()))
-            }
             AdminRequest::SetQuarantine { on } => self.change(who, Command::SetQuarantine { on }).await,
             AdminRequest::QuarantineSetting => self
                 .current(|view| weft_meta::quarantine::is_on(view))
@@ -285,9 +252,6 @@ impl Admin {
             AdminRequest::DrainDisks { disks, drain } => self.change(who, Command::DrainDisks { disks, drain }).await,
             AdminRequest::SetMaintenance { node: of, on } => {
                 self.change(who, Command::SetMaintenance { node: of, on }).await
-            }
-            AdminRequest::SetFailureDomain { .. } if features_in_use(&self.group) < FeatureLevel::NODE_DESCRIPTIONS => {
-                Ok(AdminReply::Failed(upgrade_first()))
             }
             AdminRequest::SetFailureDomain { node: of, failure_domain } => {
                 self.change(who, Command::SetFailureDomain { node: of, failure_domain }).await

@@ -25,7 +25,6 @@ use weft_meta::leader::LeaderEvent;
 use weft_meta::{Command, read};
 use weft_proto::admin::MountUse;
 use weft_proto::control::{ControlReply, ControlRequest};
-use weft_proto::programs::Process;
 use weft_raft::MetaGroup;
 use weft_transport::PeerIdentity;
 use weft_types::{ErrorKind, Incarnation, NodeId, SessionId};
@@ -72,7 +71,7 @@ impl Dispatcher {
             ControlRequest::Heartbeat(heartbeat) => {
                 let (of, incarnation, features) = (heartbeat.node, heartbeat.incarnation, caller.features);
                 self.leader.step(LeaderEvent::NodeKnows { node: of, incarnation, features });
-                // A log of protocol 4 could not take the key when the node registered.
+                // Metadata of protocol 4 lack the keys of the nodes.
                 if self.leader.is_leading() {
                     self.know(&caller, of).await;
                 }
@@ -80,7 +79,6 @@ impl Dispatcher {
             }
             ControlRequest::SessionHeartbeat { session, .. } => {
                 self.leader.step(LeaderEvent::SessionKnows { session, features: caller.features });
-                self.admin.programs.heard(boot_time(), Process::Session(session), caller.features);
                 return self.leader.heartbeat(|ticket| LeaderEvent::SessionHeartbeat { ticket, session }).await;
             }
             ControlRequest::ChangeSet(request) => {
@@ -143,7 +141,7 @@ impl Dispatcher {
                 let command = Command::Mutate { session, request, low_water, volume, mutation };
                 self.names.mutate(&caller, tenant, volume, command).await
             }
-            ControlRequest::Query { volume, query } => return self.names.query(&caller, tenant, volume, query).await,
+            ControlRequest::Query { volume, query } => return self.names.query(tenant, volume, query).await,
             ControlRequest::ReturnNames { session, version } => self.names.returned(session, version),
             // It was taken apart above.
             ControlRequest::Leased { .. } | ControlRequest::HeartbeatWithVitals(..) => return None,
@@ -176,11 +174,9 @@ impl Dispatcher {
             ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
                 locks::await_lock(&self.group, &self.leader, session, inode, request, wait_ms).await
             }
-            ControlRequest::Watch { session, seen, wait_ms } => {
-                self.watches.watch(&caller, session, seen, wait_ms).await
-            }
+            ControlRequest::Watch { session, seen, wait_ms } => self.watches.watch(session, seen, wait_ms).await,
             ControlRequest::AskSize { session, volume, inode, holder } => {
-                self.watches.ask_size((&caller, session), (volume, inode), holder).await
+                self.watches.ask_size(session, (volume, inode), holder).await
             }
             ControlRequest::TellSize { session, volume, inode, question, told } => {
                 self.watches.tell_size(session, (volume, inode), question, told)

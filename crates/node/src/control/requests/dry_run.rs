@@ -2,14 +2,12 @@
 
 use super::admin::{Admin, Answer, Elsewhere, refusal_to_revoke};
 use crate::control::access::authorization::{Caller, access_to};
-use crate::control::cluster::compatibility::features_in_use;
 use weft_meta::dry_run::{refusal_for_protected_snapshot, refusal_of, refusal_of_rollback, refusal_of_snapshot};
 use weft_meta::{Command, read};
 use weft_proto::admin::{AdminReply, DryRun, SessionSummary};
-use weft_proto::protocol4::upgrade_first;
 use weft_proto::provisioning::NewDisk;
+use weft_types::ErrorKind;
 use weft_types::access::Access;
-use weft_types::{ErrorKind, FeatureLevel};
 
 impl Admin {
     pub(super) async fn dry_run(&self, caller: &Caller, change: DryRun) -> Answer {
@@ -20,7 +18,6 @@ impl Admin {
             DryRun::RemoveNode { node } => self.refusal_of(Command::RemoveNode { node }).await?,
             DryRun::RemoveDisk { disk } => self.refusal_of(Command::RemoveDisk { disk }).await?,
             DryRun::SetReplicas { name, replicas } => self.refusal_of(Command::SetReplicas { name, replicas }).await?,
-            DryRun::Provision(_) if features_in_use(&self.group) < FeatureLevel::PROVISIONING => Some(upgrade_first()),
             DryRun::Provision(change) => self.refusal_of(Command::Provision(change)).await?,
             DryRun::DeleteVolume { name } => self.refusal_to_delete(&name).await?,
             DryRun::RevokeIdentity { member, key } => match refusal_to_revoke(caller, &member, key) {

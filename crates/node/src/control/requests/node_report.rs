@@ -53,7 +53,7 @@ impl NodeReporter {
                 crate::host_name_hash(&rustix::system::uname().nodename().to_string_lossy()),
             ),
             ("directory_encrypted".to_owned(), crate::devices::is_encrypted(self.place.layout.directory()).into()),
-            (crate::new_format::FEATURES_USED_COUNTER.to_owned(), features_used.0.into()),
+            ("features_used".to_owned(), features_used.0.into()),
         ]);
         report.counters.extend(weft_transport::program::running().counters());
         report.counters.push(crate::preflight::restart::counter(&self.place).await);

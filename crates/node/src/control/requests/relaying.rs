@@ -3,14 +3,12 @@
 //! Guarantees: the leader authorizes the request as the host's own, not as this node's. Must not know: what a request means.
 
 use crate::control::access::authorization::Caller;
-use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::peers::Peers;
 use std::time::Duration;
-use weft_proto::Protocol;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::MetaGroup;
 use weft_transport::PeerIdentity;
-use weft_types::{ErrorKind, FeatureLevel};
+use weft_types::ErrorKind;
 
 /// Longer than the leader holds a poll.
 const DEADLINE: Duration = Duration::from_secs(25);
@@ -22,7 +20,7 @@ pub(super) fn unwrap(relay: &Caller, request: ControlRequest) -> Option<(Caller,
     let ControlRequest::OnBehalf { identity, keys, address, features, request } = request else { return None };
     let is_host = |identity: &PeerIdentity| identity.cluster == relay.identity.cluster && identity.as_node().is_none();
     let identity = identity.parse().ok().filter(is_host)?;
-    Some((Caller { identity, keys, address, features, protocol: Protocol::V5 }, *request))
+    Some((Caller { identity, keys, address, features }, *request))
 }
 
 /// The leader's answer. `None` when another node, or none, leads before it has come.
@@ -33,7 +31,7 @@ pub(super) async fn to_leader(
     request: ControlRequest,
 ) -> Option<ControlReply> {
     let mut status = group.watch_status();
-    let leader = status.borrow_and_update().leader.filter(|_| features_in_use(group) >= FeatureLevel::RELAYS);
+    let leader = status.borrow_and_update().leader;
     let (id, address) = leader?;
     let leader_address = peers.address(id).or(address)?;
     let Caller { identity, keys, address, features, .. } = caller;

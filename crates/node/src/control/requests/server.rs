@@ -5,7 +5,7 @@
 use super::dispatch::Dispatcher;
 use crate::control::access::authorization::{self, Caller, FORMER_AUTHORITY, FORMER_KEY};
 use crate::control::access::refusal_log::RefusalLog;
-use crate::control::cluster::compatibility::{features_in_use, has_log_of_protocol_4};
+use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::cluster::peers::Peers;
 use crate::control::identities::ca_rotation::CaRotation;
@@ -19,7 +19,6 @@ use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use tracing::Instrument as _;
 use weft_clock::boot_time;
-use weft_proto::Protocol;
 use weft_proto::admin::AdminRequest;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::frame::Refusal;
@@ -65,12 +64,8 @@ impl Server {
         }
         let node = connection.identity().as_node()?;
         // Who knows all that there is knows what is used.
-        if connection.features() < FeatureLevel::KNOWN {
-            let used = features_in_use(&port.group);
-            let has_other_log = connection.protocol() == Protocol::V4 && !has_log_of_protocol_4(&port.group);
-            if connection.features() < used || has_other_log {
-                return Some(FORMER_RELEASE);
-            }
+        if connection.features() < FeatureLevel::KNOWN && connection.features() < features_in_use(&port.group) {
+            return Some(FORMER_RELEASE);
         }
         let is_removed = || map.nodes.iter().any(|known| known.id == node && known.state == NodeState::Removed);
         let is_known = is_known_by(&map.listed, connection.session_owner(), connection.keys());
@@ -114,7 +109,6 @@ fn caller(connection: &Connection) -> Caller {
         keys: connection.keys().to_vec(),
         address: connection.address(),
         features: connection.features(),
-        protocol: connection.protocol(),
     }
 }
 
@@ -126,7 +120,7 @@ fn control(port: Rc<Port>, connection: &Connection, request: &Message, replier: 
 fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Replier) {
     if let Err(why) = authorization::may_ask(&caller, &request, &port.maps.current()) {
         port.refusals.note(boot_time(), &caller.identity, &why);
-        return replier.reply_control(ControlReply::Refused(why));
+        return replier.reply(&ControlReply::Refused(why), ());
     }
     port.key_usage.note(&caller);
     let request = match request {
@@ -143,7 +137,7 @@ fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Repli
         ControlRequest::Relay(request) => {
             weft_transport::spawn_local(async move {
                 let reply = super::relaying::to_leader(&port.group, &port.peers, caller, *request).await;
-                replier.reply_control(reply.unwrap_or_else(|| port.dispatcher.leader.not_leader()));
+                replier.reply(&reply.unwrap_or_else(|| port.dispatcher.leader.not_leader()), ());
             });
             return;
         }
@@ -160,7 +154,7 @@ fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Repli
     let answering = async move {
         // Without an answer the replier tells the caller that there will be none.
         if let Some(reply) = port.dispatcher.handle(caller, request).await {
-            replier.reply_control(reply);
+            replier.reply(&reply, ());
             tracing::debug!("answered");
         }
     };

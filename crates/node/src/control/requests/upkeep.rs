@@ -3,7 +3,6 @@
 //! Guarantees: a monitor that had a receiver for alarms is missed by every later leader, and each knows the blocked mounts. Reports are bounded.
 
 use super::admin::{Admin, Answer};
-use crate::control::cluster::compatibility::features_in_use;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use weft_meta::{Command, upkeep};
 use weft_proto::admin::AdminReply;
 use weft_proto::programs::Process;
 use weft_proto::upkeep::{Report, Upkeep};
-use weft_types::{BootTime, FeatureLevel};
+use weft_types::BootTime;
 
 /// A monitor reports every few seconds, also to a new leader.
 const MONITOR_SILENT_AFTER: Duration = Duration::from_secs(45);
@@ -65,9 +64,7 @@ impl Admin {
     }
 
     async fn record(&self, command: Command) {
-        if features_in_use(&self.group) >= FeatureLevel::LONG_HISTORY
-            && let Err(error) = self.leader.commit(command).await
-        {
+        if let Err(error) = self.leader.commit(command).await {
             tracing::debug!(%error, "a report is recorded when it is repeated");
         }
     }

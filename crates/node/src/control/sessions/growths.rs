@@ -87,15 +87,6 @@ impl<A> Growths<A> {
         self.take_done()
     }
 
-    /// The release of a session cannot hear of growths, so nobody waits for it. Those who need not wait any longer.
-    pub fn excuse(&mut self, session: SessionId) -> Vec<A> {
-        self.untold.retain(|(reader, _), _| *reader != session);
-        for waiting in &mut self.waiting {
-            waiting.left.remove(&session);
-        }
-        self.take_done()
-    }
-
     fn take_done(&mut self) -> Vec<A> {
         self.waiting.extract_if(.., |waiting| waiting.left.is_empty()).map(|waiting| waiting.answer).collect()
     }
@@ -153,14 +144,6 @@ mod tests {
         assert!(growths.seen(SECOND, OTHER_FILE, number).is_empty(), "that was another file");
         assert_eq!(growths.seen(SECOND, FILE, number), ["writer"]);
         assert_eq!(growths.tell(FILE, told(200), &[], "writer"), Err("writer"), "nobody is there");
-    }
-
-    #[test]
-    fn a_reader_that_cannot_hear_is_neither_told_nor_waited_for() {
-        let mut growths = Growths::default();
-        let number = growths.tell(FILE, told(100), &[READER, SECOND], "writer").unwrap();
-        assert!(growths.excuse(READER).is_empty() && heard(&mut growths, READER).is_empty());
-        assert_eq!(growths.seen(SECOND, FILE, number), ["writer"]);
     }
 
     #[test]

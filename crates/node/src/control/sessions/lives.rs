@@ -13,7 +13,7 @@ use weft_meta::{Command, read};
 use weft_proto::admin::SessionSummary;
 use weft_proto::control::{ControlReply, Restarts, SessionLife};
 use weft_types::limits::MAX_SESSIONS;
-use weft_types::{ErrorKind, EventKind, FeatureLevel, NodeId, SessionId, VolumeId};
+use weft_types::{ErrorKind, EventKind, NodeId, SessionId, VolumeId};
 
 /// Agents repeat their request every second.
 const SPARED_FOR: Duration = Duration::from_secs(5);
@@ -28,16 +28,8 @@ impl Lives {
         Self { leader, restarts: RefCell::default() }
     }
 
-    /// Refuses until the cluster keeps the records of `weft ha` out of snapshots, and all nodes can decode its events.
     async fn sessions(&self) -> Result<Vec<SessionSummary>, ControlReply> {
-        let (level, sessions) =
-            self.leader.current(|view| Ok((read::feature_level(view)?, read::sessions(view)?))).await?;
-        if level < FeatureLevel::HIGH_AVAILABILITY {
-            let why =
-                "this needs this release on every node and mount: `weft cluster status` shows what is left to upgrade";
-            return Err(ControlReply::Refused(ErrorKind::Refused(why.to_owned())));
-        }
-        Ok(sessions)
+        self.leader.current(|view| read::sessions(view)).await
     }
 
     pub(crate) async fn list(&self, volume: Option<VolumeId>) -> Result<ControlReply, ControlReply> {

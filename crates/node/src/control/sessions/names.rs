@@ -36,13 +36,7 @@ impl Names {
         Self { returned: Notify::new(), group, leader, watches }
     }
 
-    pub(crate) async fn query(
-        &self,
-        caller: &Caller,
-        tenant: Option<Tenant>,
-        volume: VolumeId,
-        query: Query,
-    ) -> Option<ControlReply> {
+    pub(crate) async fn query(&self, tenant: Option<Tenant>, volume: VolumeId, query: Query) -> Option<ControlReply> {
         let answer = |view: &StateView<'_>| {
             Ok((namespace::query(view, volume, &query)?, guests::holders_to_ask(view, volume, &query)?))
         };
@@ -50,10 +44,7 @@ impl Names {
             Ok(found) => locks::judged(&self.leader, &query, found).await?,
             Err(reply) => return Some(reply),
         };
-        Some(
-            self.after_recalls(&Asker { volume, tenant, subject: Subject::of(&query), knows: caller.features }, reply)
-                .await,
-        )
+        Some(self.after_recalls(&Asker { volume, tenant, subject: Subject::of(&query) }, reply).await)
     }
 
     pub(crate) async fn mutate(
@@ -70,12 +61,12 @@ impl Names {
                     wanted.into_iter().for_each(|session| self.leader.step(LeaderEvent::SessionWanted { session }));
                 }
                 Ok(Verdict::Refuse(why)) => {
-                    let asker = Asker { volume, tenant, subject: None, knows: caller.features };
+                    let asker = Asker { volume, tenant, subject: None };
                     return self.after_recalls(&asker, ControlReply::Namespace(Box::new(Err(why)))).await;
                 }
                 Ok(Verdict::Await(session)) => {
                     self.leader.step(LeaderEvent::SessionWanted { session });
-                    let asker = Asker { volume, tenant, subject: None, knows: caller.features };
+                    let asker = Asker { volume, tenant, subject: None };
                     return self
                         .after_recalls(&asker, ControlReply::Namespace(Box::new(Err(ErrorKind::WouldBlock))))
                         .await;
@@ -93,18 +84,10 @@ impl Names {
             let why = "this program is older than the cluster: install the cluster's release".to_owned();
             return ControlReply::Namespace(Box::new(Err(ErrorKind::Refused(why))));
         }
-        let wrap = |command| {
-            if caller.features < FeatureLevel::SNAPSHOTS && uses(FeatureLevel::SNAPSHOTS) {
-                Command::OfEarlierMount(Box::new(command))
-            } else if tenant.is_some() && uses(FeatureLevel::NAME_LEASES) {
-                Command::WithinRoom(Box::new(command))
-            } else {
-                command
-            }
-        };
+        let wrap = |command| if tenant.is_some() { Command::WithinRoom(Box::new(command)) } else { command };
         let reply = self.leader.mutate(command, wrap).await;
         self.watches.mutated();
-        self.after_recalls(&Asker { volume, tenant, subject: None, knows: caller.features }, reply).await
+        self.after_recalls(&Asker { volume, tenant, subject: None }, reply).await
     }
 
     pub(crate) fn returned(&self, session: SessionId, version: NamesVersion) -> ControlReply {

@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::programs::{Process, Program, REPORT_EVERY};
+use weft_types::BootTime;
 use weft_types::limits::{MAX_LABEL_BYTES, MAX_SESSIONS};
-use weft_types::{BootTime, FeatureLevel};
 
 const FORGOTTEN_AFTER: Duration = REPORT_EVERY.saturating_mul(3);
 const MOST_PROCESSES: usize = 2 * MAX_SESSIONS;
@@ -32,13 +32,6 @@ impl Programs {
         }
     }
 
-    /// For any other request of a process. One from before the reports is known only by the feature level of its connection.
-    pub(crate) fn heard(&self, now: BootTime, process: Process, features: FeatureLevel) {
-        if features < FeatureLevel::PROGRAMS {
-            self.reported(now, process, Program::knowing(features));
-        }
-    }
-
     pub(crate) fn lately(&self, now: BootTime) -> Vec<(Process, Program)> {
         let mut heard = self.heard.borrow_mut();
         heard.retain(|_, (at, _)| now.since(*at) < FORGOTTEN_AFTER);
@@ -55,14 +48,13 @@ mod tests {
     fn the_last_word_of_a_process_counts_until_it_has_ended() {
         let (programs, start) = (Programs::default(), BootTime::ZERO);
         let (mount, monitor) = (Process::Session(SessionId(1)), Process::MonitorOf(NodeId(2)));
-        let (old, new) = (Program::knowing(FeatureLevel::PROVISIONING), weft_transport::program::running());
-        programs.heard(start, mount.clone(), old.features);
-        programs.heard(start, monitor.clone(), old.features);
+        let (old, new) = (Program::knowing(weft_types::FeatureLevel::OLDEST_PEER), weft_transport::program::running());
+        programs.reported(start, mount.clone(), old);
+        programs.reported(start, monitor.clone(), old);
         assert_eq!(programs.lately(start), [(mount.clone(), old), (monitor, old)]);
 
         let later = start + FORGOTTEN_AFTER;
         programs.reported(later, mount.clone(), new);
-        programs.heard(later, mount.clone(), new.features);
         assert_eq!(programs.lately(later), [(mount, new)]);
     }
 }

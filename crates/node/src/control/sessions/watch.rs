@@ -6,7 +6,6 @@
 
 use super::growths::Growths;
 use super::questions::{File, Questions, gave_up};
-use crate::control::access::authorization::Caller;
 use crate::control::leader::leadership::Leadership;
 use crate::control::leader::replies::unreadable;
 use crate::control::local_node::LocalNode;
@@ -17,12 +16,10 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::Instant;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::{guests, namespace};
-use weft_proto::Protocol;
 use weft_proto::control::{ControlReply, Readers, ToldSize};
-use weft_proto::namespace::Notice;
 use weft_raft::{GroupStatus, MetaGroup};
+use weft_types::SessionId;
 use weft_types::limits::{ASK_SIZE_TIMEOUT, GROWTH_PATIENCE};
-use weft_types::{FeatureLevel, SessionId};
 
 /// Longest wait of one watch; the session watches again.
 const MAX_WATCH: Duration = Duration::from_secs(30);
@@ -63,7 +60,7 @@ impl Watches {
     }
 
     /// `Watch`: answered as soon as there is something to say.
-    pub(crate) async fn watch(&self, caller: &Caller, session: SessionId, seen: u64, wait_ms: u32) -> ControlReply {
+    pub(crate) async fn watch(&self, session: SessionId, seen: u64, wait_ms: u32) -> ControlReply {
         let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)).min(MAX_WATCH);
         let mut changes = self.group.changes();
         let mut status = self.group.watch_status();
@@ -85,20 +82,8 @@ impl Watches {
                 Ok(found) => found,
                 Err(error) => return unreadable(&error),
             };
-            if caller.protocol == Protocol::V4 {
-                for writer in self.growths.borrow_mut().excuse(session) {
-                    // It may have given up.
-                    let _ = writer.send(());
-                }
-            }
             self.growths.borrow_mut().news(session, &mut notices);
-            // An earlier release may have taken the mount over.
-            if caller.features >= FeatureLevel::NAME_LEASES {
-                notices.extend(self.leader.name_leases().borrow_mut().news(session));
-            }
-            // A mount of an earlier release could read none of the answer. It never pauses, so its files get no snapshot.
-            notices
-                .retain(|notice| caller.features >= FeatureLevel::SNAPSHOTS || !matches!(notice, Notice::Hold { .. }));
+            notices.extend(self.leader.name_leases().borrow_mut().news(session));
             if !notices.is_empty() {
                 return ControlReply::Notices { upto, notices };
             }
@@ -117,15 +102,9 @@ impl Watches {
 
     /// `AskSize`: passes the question to the holder and waits for its word. For a reader, the placement groups answer in the place of a
     /// silent host that runs guests.
-    pub(crate) async fn ask_size(
-        &self,
-        (caller, asker): (&Caller, SessionId),
-        file: File,
-        holder: SessionId,
-    ) -> ControlReply {
+    pub(crate) async fn ask_size(&self, asker: SessionId, file: File, holder: SessionId) -> ControlReply {
         let of_guest = match self.group.read(|view| guests::size_for_reader(view, file, asker, holder)) {
-            // A mount of an earlier release would wait for the eviction, and hold up a failover.
-            Ok(of_guest) => of_guest.filter(|_| caller.features >= FeatureLevel::SILENT_GUESTS),
+            Ok(of_guest) => of_guest,
             Err(error) => return unreadable(&error),
         };
         if let Some(image) = of_guest.as_ref().filter(|_| self.leader.status().silent_sessions.contains_key(&holder)) {

@@ -9,7 +9,7 @@ use weft_meta::{Command, CommandReply, namespace};
 use weft_proto::control::ControlReply;
 use weft_proto::names::{LeasedRequest, NamesVersion};
 use weft_proto::namespace::{Credentials, Mutation, NamespaceReply, NewInode, Notice, Query};
-use weft_types::{BootTime, ErrorKind, FeatureLevel, InodeNumber, RequestNumber, SessionId, VolumeId};
+use weft_types::{BootTime, ErrorKind, InodeNumber, RequestNumber, SessionId, VolumeId};
 
 const NOW: BootTime = BootTime::from_millis(10_000);
 const NAME: &[u8] = b"disk";
@@ -30,7 +30,7 @@ impl Bench {
         plant(mutant);
         let mut metadata = LoneMetadata::new();
         let (volume, session) = (metadata.map().volumes[0].id, metadata.open_session());
-        let leases = NameLeases::new(1, FeatureLevel::KNOWN, BootTime::ZERO);
+        let leases = NameLeases::new(1, BootTime::ZERO);
         let mut bench =
             Self { metadata, volume, leases, session, cache: NameCache::default(), last_request: RequestNumber(0) };
         bench.cache.turn_on();
@@ -42,7 +42,7 @@ impl Bench {
     fn answer(&mut self, query: &Query) -> ControlReply {
         let (view, volume) = (&self.metadata.view, self.volume);
         let (_, tenant) = self.cache.request(self.session, volume, LeasedRequest::Query(query.clone())).without_lease();
-        let asker = Asker { volume, tenant, subject: Subject::of(query), knows: FeatureLevel::KNOWN };
+        let asker = Asker { volume, tenant, subject: Subject::of(query) };
         let reply = ControlReply::Namespace(Box::new(namespace::query(view, volume, query).unwrap()));
         self.leases.answer(view, &asker, reply, NOW).unwrap().0
     }
@@ -73,7 +73,7 @@ impl Bench {
             self.metadata.command(Command::Mutate { session, request, low_water: request, volume, mutation });
         let CommandReply::Namespace(reply @ Ok(_)) = reply else { panic!("{reply:?}") };
         self.leases.changed(Some(&changes));
-        let asker = Asker { volume, tenant: None, subject: None, knows: FeatureLevel::KNOWN };
+        let asker = Asker { volume, tenant: None, subject: None };
         let reply = ControlReply::Namespace(Box::new(reply));
         let (_, barrier) = self.leases.answer(&self.metadata.view, &asker, reply, NOW).unwrap();
         while self.leases.waits_until(&barrier, NOW).is_some() {

@@ -156,7 +156,6 @@ fn node_thread(place: &Place, stand_in: StandIn, ended: oneshot::Receiver<Ending
     assert!(opened.send(Ok(OpenedData { address, disks })).is_ok());
     let data = DataSide {
         shards: crate::shards::Shards { queues: vec![to_data], status: vec![Arc::clone(&status)] },
-        features: None,
         from_data,
         opened: opening,
     };

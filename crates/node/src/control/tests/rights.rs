@@ -4,7 +4,6 @@ use crate::control::access::authorization::{Caller, may_ask, raft_peer, shown_to
 use crate::data::rights::doors::Doors;
 use crate::known::is_trusted;
 use crate::mutants::{Mutant, plant};
-use weft_proto::Protocol;
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlRequest, RegisterNode, ToldSize};
 use weft_proto::data::{Contents, DataRequest, DiscardRequest, ReadRequest};
@@ -26,7 +25,7 @@ const VOLUMES: [(VolumeId, &str); 3] = [(VolumeId(1), "vms"), (VolumeId(2), "iso
 const SESSION: SessionId = SessionId(1);
 
 fn caller(identity: PeerIdentity, key: u128) -> Caller {
-    Caller { identity, keys: vec![KeyId(key)], address: None, features: FeatureLevel::KNOWN, protocol: Protocol::V5 }
+    Caller { identity, keys: vec![KeyId(key)], address: None, features: FeatureLevel::KNOWN }
 }
 
 fn client(name: &str, key: u128) -> Caller {

@@ -85,7 +85,7 @@ mod tests {
             let conversion = Conversion { has_begun: false, chunks, chunks_left: chunks, lacking_bytes: 0 };
             ConversionState::of(conversion, Permit { features, has_turn }, false) == ConversionState::Running
         };
-        let (before, after) = (FeatureLevel::SAFEGUARDS, FeatureLevel::SLOTS);
+        let (before, after) = (weft_meta::replay::SAFEGUARDS, FeatureLevel::SLOTS);
         assert_eq!(
             [(before, true, 0), (after, false, 9), (after, true, 9), (after, false, 0)].map(runs),
             [false, false, true, true]

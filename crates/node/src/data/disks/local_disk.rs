@@ -22,6 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
+use weft_meta::replay;
 use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
 use weft_store::{CheckpointsFree, Conversion, JournalMark, Repaired, Store, StoreError, SyncOutcome};
@@ -184,7 +185,7 @@ impl<H: Host> LocalDisk<H> {
                     Completion::ForTask
                 }));
             }
-            if permit.features >= FeatureLevel::COST_BY_CHANGE {
+            if permit.features >= replay::COST_BY_CHANGE {
                 self.store.allow_cuts();
             }
             if permit.features >= FeatureLevel::DIRECT_WRITES {

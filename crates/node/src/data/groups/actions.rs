@@ -247,7 +247,7 @@ impl<H: Host> Machines<'_, H> {
             return self.fail_disk(key.disk, &why);
         }
         tracing::error!(pg = %key.pg, disk = %key.disk, %error, "a replica is out of service until the node restarts");
-        let text = format!("group {} on disk {}: given up until the node restarts: {error}", key.pg, key.disk);
+        let text = format!("group {} on disk {}: out of service until the node restarts: {error}", key.pg, key.disk);
         self.tell_control(ToControl::Event(EventKind::ReplicaAbandoned, text));
         self.groups.news.push_back((key, Event::DiskFailed));
     }

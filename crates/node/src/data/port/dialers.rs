@@ -11,20 +11,11 @@ use weft_transport::{Channel, Connection, Message, Payload, SendError};
 use weft_types::limits::MAX_SHARDS;
 use weft_types::map::{ClusterMap, NodeState};
 use weft_types::shard::ShardFacts;
-use weft_types::{FeatureLevel, NodeId, ShardIndex};
-
-/// Whether the peer greets back. One of an earlier release has one shard, and knows only the dialer's empty greeting.
-pub(crate) fn knows_shards(connection: &Connection) -> bool {
-    connection.features() >= FeatureLevel::SHARDS
-}
+use weft_types::{NodeId, ShardIndex};
 
 /// Says that a connection is the one for replication, and for which disks.
 pub(crate) fn greet(connection: &Connection, own: &ShardFacts) -> Result<(), SendError> {
-    if knows_shards(connection) {
-        connection.send(Channel::Ordered, Service::Shard, own, Payload::None)
-    } else {
-        connection.send(Channel::Ordered, Service::Replication, &(), Payload::None)
-    }
+    connection.send(Channel::Ordered, Service::Shard, own, Payload::None)
 }
 
 /// What the peer says of itself, if the message is a greeting.
@@ -33,7 +24,6 @@ pub(crate) fn greeting_in(message: &Message) -> Option<ShardFacts> {
         Service::Shard => {
             message.decode().ok().filter(|it: &ShardFacts| it.index.0 < it.count && it.count <= MAX_SHARDS)
         }
-        Service::Replication if message.header.is_empty() && message.payload.is_empty() => Some(ShardFacts::ONLY),
         _ => None,
     }
 }

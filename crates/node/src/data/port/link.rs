@@ -10,7 +10,6 @@ use std::rc::Rc;
 use weft_proto::frame::Service;
 use weft_proto::replication::{Bundle, Envelope, Message};
 use weft_transport::{Channel, Connection, Payload};
-use weft_types::FeatureLevel;
 
 /// The receiver keeps a whole frame for as long as it needs any part of it.
 const BUNDLE_BYTES: usize = 128 << 10;
@@ -88,7 +87,7 @@ impl Link for PeerLink {
         if !self.connection.has_room(Channel::Ordered) {
             return false;
         }
-        if self.connection.features() >= FeatureLevel::BUNDLES && is_small(&envelope.message) {
+        if is_small(&envelope.message) {
             self.stage(envelope);
             return true;
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use weft_clock::boot_time;
 use weft_proto::frame::Service;
 use weft_transport::{Channel, Connection, PeerHandle};
-use weft_types::{BootTime, FeatureLevel};
+use weft_types::BootTime;
 
 const REPLACED_WITHIN_HOURS: u32 = 60 * 24;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,11 +92,6 @@ impl Route {
         let (findings, index) = (Rc::clone(&self.findings), network as usize);
         let connection = self.handle(network).and_then(PeerHandle::connection);
         let Some(connection) = connection.filter(|_| !findings.is_waiting[index].get()) else { return };
-        if connection.features() < FeatureLevel::REPLICATION_NETWORK {
-            // The peer was put back to an earlier release, and is reachable.
-            findings.address.set(None);
-            return findings.choice.borrow_mut().answered(network, boot_time());
-        }
         let is_large = findings.sent[index].get().is_multiple_of(LARGE_PROBE_EVERY);
         let payload = Bytes::from_static(if is_large { &LARGE_PROBE } else { &[] });
         let sent = connection.call_with(Channel::Small, Service::Probe, &(), payload, PROBE_TIMEOUT, move |reply| {

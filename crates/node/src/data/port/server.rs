@@ -3,7 +3,7 @@
 //! Responsible for: decoding, who speaks, dialing the other nodes, and the shell of a [`DataNodeHandle`] in its thread.
 //! Guarantees: news of connections are taken up between turns, in order. Must not know: what a request or a message means.
 
-use super::dialers::{Dialers, greet, greeting_in, knows_shards};
+use super::dialers::{Dialers, greet, greeting_in};
 use super::link::PeerLink;
 use super::network_choice::{Network, PROBE_INTERVAL};
 use super::replication_port::{NodeHandler, ReplicationPort};
@@ -126,13 +126,9 @@ impl Server {
 
     /// Offers a connection that this shard has dialed as the link for replication.
     pub(super) fn begin_link(&self, connection: &Connection) {
-        if let Some(peer) = self.node_behind(connection) {
+        if self.node_behind(connection).is_some() {
             // If it cannot be queued the connection is over, and that is told too.
             let _ = greet(connection, &self.node.shard_facts());
-            if !knows_shards(connection) {
-                self.links.borrow_mut().push_back(LinkNews::Opened(peer, ShardFacts::ONLY, connection.clone()));
-                self.news.notify_one();
-            }
         }
     }
 
@@ -196,7 +192,7 @@ impl Server {
         let before = self.node.links();
         let is_new = !before.contains(&link);
         // The dialer's greeting may be older than a disk that was added since.
-        if is_new && knows_shards(&link.connection) {
+        if is_new {
             greet_or_close(&link.connection, &self.node.shard_facts());
         }
         let (index, count) = (facts.index, facts.count);

@@ -13,7 +13,6 @@ use tokio::sync::mpsc::Sender;
 use weft_clock::boot_time;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::Service;
-use weft_proto::{Protocol, protocol4};
 use weft_store::ReadRing;
 use weft_transport::{Payload, Replier};
 use weft_types::{BootTime, DataError};
@@ -75,7 +74,6 @@ impl Host for ThreadHost {
 
 impl host::Replier for Replier {
     fn reply(self, result: &Result<DataReply, DataError>, payload: Payload) {
-        let result = if self.protocol() == Protocol::V4 { protocol4::data_reply(result) } else { result };
         Self::reply(self, result, payload);
     }
 }

@@ -50,6 +50,7 @@ use stalled_groups::StalledGroups;
 use std::time::{Duration, Instant};
 use stopped_groups::StoppedGroups;
 use waiting::{Full, Waiting, delay_under_pressure, must_wait};
+use weft_meta::replay;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest, FlushRequest, SentAllRequest};
 use weft_proto::scrub::ScrubRequest;
 use weft_replication::{ClientRequest, TICK_INTERVAL};
@@ -57,7 +58,7 @@ use weft_types::error::NotServing;
 use weft_types::fair_queue::Load;
 use weft_types::limits::{MAP_WAIT_TIMEOUT, MAX_HELD_REQUESTS};
 use weft_types::map::{ClusterMap, NodeState};
-use weft_types::{BootTime, DataError, FeatureLevel, Lineage, SessionId};
+use weft_types::{BootTime, DataError, Lineage, SessionId};
 
 const BELOW_MINIMUM: DataError = DataError::NotServing { reason: NotServing::BelowMinimum };
 const OVERLOADED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
@@ -126,8 +127,7 @@ impl<H: Host> Requests<H> {
             return refuse(machines, request, DataError::NotServing { reason });
         }
         // As a relay, this node might pass it on to one that does not know it.
-        if matches!(request.body, DataRequest::ListChunks(_)) && machines.disks.features < FeatureLevel::COST_BY_CHANGE
-        {
+        if matches!(request.body, DataRequest::ListChunks(_)) && machines.disks.features < replay::COST_BY_CHANGE {
             return refuse(machines, request, DataError::Malformed);
         }
         let (version, bytes) = (request.body.map_version(), request.payload.len());

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use weft_meta::replay;
 use weft_meta::{Command, CommandReply, MemoryView, Stamped, apply, read};
 use weft_proto::admin::{NodeReport, ReplicaDigest};
 use weft_proto::control::RegisterNode;
@@ -103,7 +104,7 @@ impl Cluster {
             node: first,
         });
         let known_by = vec![(NodeId(1), weft_types::Incarnation(0))];
-        cluster.command(Command::UseFeatures { up_to: weft_types::FeatureLevel::LAYERS, known_by });
+        cluster.command(Command::UseFeatures { up_to: replay::LAYERS, known_by });
         for id in 2..=3 {
             cluster.command(Command::JoinNode { node: cluster.new_node(&format!("n{id}")), token: None });
         }

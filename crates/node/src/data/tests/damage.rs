@@ -93,7 +93,7 @@ mod full_tier {
             let read = |version| client.read_request(chunk, 3 * BLOCK_SIZE as u32, BLOCK_SIZE, version);
             assert!(client.persist(client.pg(chunk), read, bytes::Bytes::new()).await.is_err());
             until_counted(&cluster, nodes[1], "damaged_chunks_on", 1).await;
-            cluster.until_told("no other member has a good copy now, and the same holds for 1 more block").await;
+            cluster.until_told("no other replica has a good copy now, and the same holds for 1 more block").await;
 
             cluster.stop_cleanly(nodes[1]).await;
             cluster.start_node(nodes[1]).await;

@@ -109,7 +109,7 @@ impl ChunkRepair {
         let Some(first) = self.left.first() else { return };
         let why = match first.expected {
             None => "its own hash is lost as well",
-            Some(_) => "no other member has a good copy now",
+            Some(_) => "no other replica has a good copy now",
         };
         node.act(|rooms| {
             let machines = &mut rooms.machines;

@@ -167,7 +167,7 @@ impl RetiredReplicas {
         machines.counters.leftovers_deleted += 1;
         tracing::info!(pg = %key.pg, disk = %key.disk, %set, bytes, "data of a group that has moved are deleted");
         machines.tell_control(ToControl::Event(EventKind::ReplicaDataDeleted, format!(
-            "group {} on disk {}: {} MiB that it left there are free again: it has moved, and all its replicas have been level \
+            "group {} on disk {}: {} MiB that it left there are free again: it has moved, and all its replicas have been up to date \
              for {} s (set {set})",
             key.pg,
             key.disk,

@@ -24,6 +24,7 @@ use weft_meta::guests::{self, Verdict};
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, SpaceWanted, Ticket};
 use weft_meta::namespace::trash;
 use weft_meta::records::ReclaimItem;
+use weft_meta::replay;
 use weft_meta::{Command, CommandReply, namespace, quarantine, read};
 use weft_node::bridge::DataFacts;
 use weft_node::bridge::{ReclaimTo, ToControl, ToData};
@@ -89,7 +90,7 @@ fn features_for_disks(mix: &Mix, cluster: &Cluster) -> weft_types::FeatureLevel 
     match mix.slots_from_ms {
         _ if !mix.direct_writes => weft_types::FeatureLevel::default(),
         Some(from_ms) if cluster.now() >= from_ms * crate::world::MS => cluster.feature_level(),
-        _ => cluster.feature_level().min(weft_types::FeatureLevel::SAFEGUARDS),
+        _ => cluster.feature_level().min(replay::SAFEGUARDS),
     }
 }
 
@@ -159,7 +160,7 @@ fn heartbeats(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         }
         _ => {}
     };
-    let request = if world.mix.is_judged && world.cluster.feature_level() >= weft_types::FeatureLevel::QUARANTINE {
+    let request = if world.mix.is_judged && world.cluster.feature_level() >= replay::QUARANTINE {
         ControlRequest::HeartbeatWithVitals(heartbeat, vitals)
     } else {
         ControlRequest::Heartbeat(heartbeat)
@@ -268,10 +269,7 @@ fn control_arrives(
         return world.at(at, "woken", move |world| control_arrives(world, from, to, request, slot));
     }
     let back: OnReply = Box::new(move |world, reply| {
-        let Some(mut reply) = reply else { return };
-        if versions::speaks_protocol_4(&world.mix, &world.cluster, to) {
-            reply = weft_proto::protocol4::ControlReply::from(reply).into();
-        }
+        let Some(reply) = reply else { return };
         network::send(world, End::Node(to), from, "control answer", move |world| {
             let done = slot.borrow_mut().take();
             if let Some(done) = done {
@@ -279,10 +277,8 @@ fn control_arrives(
             }
         });
     });
-    match versions::as_understood(world, to, request) {
-        Ok(request) => control_request(world, to, from, request, back),
-        Err(reply) => back(world, Some(reply)),
-    }
+    versions::note_sender(world, to, &request);
+    control_request(world, to, from, request, back);
 }
 
 fn not_leader(cluster: &Cluster) -> ControlReply {
@@ -679,7 +675,7 @@ fn event_reported(world: &mut World, id: NodeId, text: &str) {
     if text.contains("chunks to compare") {
         resync_began(world, text);
     }
-    if text.contains("given up until the node restarts") {
+    if text.contains("out of service until the node restarts") {
         world.report.fail(Oracle::Disks, format!("node {id}: {text}"));
     }
     if text.starts_with("scrub: the replica") && !world.cluster.node_ids().any(|node| world.cluster.is_damaged(node)) {

@@ -6,7 +6,7 @@ use super::shards::{Shard, Shards, shard_at};
 use super::{CHECKPOINT_US, OnData, control, process};
 use crate::cluster::host::{Out, PoolState, SimReplier};
 use crate::cluster::network::End;
-use crate::cluster::{links, network, versions};
+use crate::cluster::{links, network};
 use crate::failure::Oracle;
 use crate::oracles::answers::moved_away;
 use crate::oracles::replication;
@@ -170,9 +170,7 @@ fn answer_data(world: &mut World, id: NodeId, request: u64, answer: Option<(Resu
         if let (DataRequest::Tidy(step), Some((Err(DataError::NoSpace), _))) = (&body, &answer) {
             pairs::logged::step_lacks_space(world, id, step);
         }
-        let is_earlier = versions::speaks_protocol_4(&world.mix, &world.cluster, id);
-        let as_sent = |result| if is_earlier { weft_proto::protocol4::data_reply(&result).clone() } else { result };
-        done(world, answer.map(|(result, payload)| (as_sent(result), payload)));
+        done(world, answer);
     }
 }
 

@@ -9,7 +9,7 @@ use weft_meta::namespace::cached::Subject;
 use weft_node::control::name_leases::{Asker, Barrier};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::names::Tenant;
-use weft_types::{FeatureLevel, NodeId};
+use weft_types::NodeId;
 
 /// Between two looks at the leader's clock, while an answer waits.
 const LOOK_AGAIN: u64 = 10 * MS;
@@ -32,7 +32,7 @@ pub fn after_recalls(
         ControlRequest::Mutate { volume, .. } => (*volume, None),
         _ => return answer,
     };
-    let asker = Asker { volume, tenant, subject, knows: FeatureLevel::KNOWN };
+    let asker = Asker { volume, tenant, subject };
     Box::new(move |world, reply| match reply {
         Some(reply) if world.mix.name_leases => hold_answer(world, (at, term), &asker, reply, answer),
         reply => answer(world, reply),
