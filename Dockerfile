@@ -1,5 +1,5 @@
 # One image for nodes and clients: the program, what a FUSE mount needs, and the authorities of S3 servers and webhooks.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends cmake clang && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .

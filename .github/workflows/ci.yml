@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 330 || 90 }}
     container:
       # The tests install Debian's packages. The compiler is pinned, because a newer clippy brings new warnings.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The cluster tests need root, FUSE, network namespaces, and loop devices that appear while they run.
       options: --privileged --init --volume /dev:/dev --volume /var/lib/docker
     env:
@@ -85,17 +85,3 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
-
-  oldest-rust:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - name: Build with the rust-version of Cargo.toml
-        run: |
-          oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$oldest" --profile minimal
-          cargo "+$oldest" build --locked --profile test --workspace --all-targets

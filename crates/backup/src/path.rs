@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_path_that_leads_out_does_not_decode() {
-        let decode = |text: &str| postcard::from_bytes::<TreePath>(&postcard::to_stdvec(text).unwrap());
+        let decode = |text: &str| postcard::from_bytes::<TreePath>(&postcard::to_vec(text).unwrap());
         for good in ["", "a", "a/..b/c d"] {
             assert_eq!(decode(good).unwrap().as_ref(), Path::new(good));
         }

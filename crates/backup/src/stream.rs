@@ -40,7 +40,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Those of what is written to.
     pub fn write(&mut self, record: &Record) -> io::Result<()> {
-        let body = postcard::to_stdvec(record).map_err(io::Error::other)?;
+        let body = postcard::to_vec(record).map_err(io::Error::other)?;
         let length = u32::try_from(body.len()).ok().filter(|length| *length <= MAX_RECORD_BYTES);
         let length = length.ok_or_else(|| io::Error::other("a record is too long"))?;
         self.hash = chained(&self.hash, &body);

@@ -131,7 +131,7 @@ mod tests {
         let (at, mut last) = (TimeOfDay { from_seconds: begin.as_second(), ..at.parse().unwrap() }, None);
         let minutes = begin.series(1.minute()).take(days as usize * 1440);
         let due = minutes.filter(|now| every.is_due(Some(&at), last, *now) && last.insert(*now) == now);
-        due.map(|now| now.to_zoned(at.zone()).strftime("%a %H:%M").to_string()).collect()
+        due.map(|now| now.to_zoned_datetime(at.zone()).strftime("%a %H:%M").to_string()).collect()
     }
 
     #[test]

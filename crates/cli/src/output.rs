@@ -114,7 +114,7 @@ impl Listing {
     #[must_use]
     pub fn new(headings: &[&str], empty: &'static str) -> Self {
         let mut table = Table::new();
-        table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
+        table.load_style(presets::UTF8_HORIZONTAL_ONLY);
         table.set_header(headings.iter().map(|h| Cell::new(h.trim_start_matches('>')).add_attribute(Attribute::Bold)));
         for (index, heading) in headings.iter().enumerate() {
             if let (true, Some(column)) = (heading.starts_with('>'), table.column_mut(index)) {
@@ -136,8 +136,7 @@ impl Listing {
     /// Leaves only the line below the headings, for a long list of short rows.
     #[must_use]
     pub fn without_rules(mut self) -> Self {
-        use comfy_table::TableComponent::{HorizontalLines, MiddleIntersections};
-        self.table.remove_style(HorizontalLines).remove_style(MiddleIntersections);
+        self.table.style_mut().row_separator = comfy_table::LineStyle::none();
         self
     }
 

@@ -41,7 +41,6 @@ impl Failure {
         Self { sentence: sentence.into(), ..self }
     }
 
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code)
     }

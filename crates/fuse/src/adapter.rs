@@ -12,10 +12,10 @@ use crate::ranges::CopyRange;
 use crate::recovery::kernel_request;
 use crate::server::{Job, Server};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow,
+    CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCopyFileRange,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request, SecurityContext, SetAttr, TimeOrNow, Whence, XattrFlags,
 };
 use std::ffi::OsStr;
 use std::future::Future;
@@ -23,10 +23,9 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::SystemTime;
 use tokio::sync::mpsc;
 use weft_client::KernelThread;
-use weft_proto::namespace::{AttributeChange, Credentials, NewInode, XattrMode};
+use weft_proto::namespace::{AttributeChange, Credentials, NO_NAME, NewInode, XattrMode};
 use weft_types::InodeNumber;
 use weft_types::limits::MAX_IO_BYTES;
 
@@ -35,7 +34,7 @@ use weft_types::limits::MAX_IO_BYTES;
 const MAX_BACKGROUND: u16 = 8192;
 
 /// Asked of the kernel where it offers them. Left out on purpose: WRITEBACK_CACHE (breaks coherence between hosts);
-/// SETXATTR_EXT, SECURITY_CTX, CREATE_SUPP_GROUP, HANDLE_KILLPRIV_V2 (fuser 0.18 misreads the requests they change).
+/// SETXATTR_EXT, SECURITY_CTX, CREATE_SUPP_GROUP, HANDLE_KILLPRIV_V2 (they pass duties of the kernel to the mount, which does not perform them).
 const WANTED: [InitFlags; 12] = [
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
@@ -77,13 +76,13 @@ impl Adapter {
     }
 
     fn is_nobody(&self, request: &Request) -> bool {
-        self.root == Root::Nobody && request.uid() == 0
+        self.root == Root::Nobody && request.uid() == Some(0)
     }
 
     /// In whose name files are made.
-    fn credentials(&self, request: &Request, umask: u32) -> Credentials {
-        let (uid, gid) = if self.is_nobody(request) { (NOBODY, NOBODY) } else { (request.uid(), request.gid()) };
-        Credentials { uid, gid, umask: permissions(umask) }
+    fn credentials(&self, request: &Request, owner: Owner, umask: Mode) -> Credentials {
+        let (uid, gid) = if self.is_nobody(request) { (NOBODY, NOBODY) } else { (owner.uid, owner.gid) };
+        Credentials { uid, gid, umask: umask.bits() }
     }
 
     /// What a request needs to be looked at for here.
@@ -100,7 +99,7 @@ impl Adapter {
         run: impl FnOnce(Rc<Server>, R) -> F + Send + 'static,
     ) {
         let killable = thread_of(request);
-        let (thread, request) = (KernelThread(request.pid()), kernel_request(request.unique().0));
+        let (thread, request) = (KernelThread(request.pid()), kernel_request(request.request_id().0));
         self.run(what, move |server| async move {
             server.moved.borrow_mut().arrived(thread);
             if let Some(need) = need.filter(|_| !server.client.has_done(request))
@@ -136,11 +135,6 @@ fn place(parent: INodeNo, name: &OsStr) -> Place {
     Place { parent: inode(parent), parent_node: NodeId(parent.0), name: name.as_bytes().to_vec() }
 }
 
-fn permissions(mode: u32) -> u16 {
-    // Twelve bits remain.
-    (mode & 0o7777) as u16
-}
-
 /// What an extended attribute needs to be set or removed.
 fn to_set(inode: InodeNumber, name: &[u8]) -> Need {
     if name.starts_with(b"user.") {
@@ -161,6 +155,7 @@ impl Filesystem for Adapter {
                 tracing::info!(?flag, "this kernel does not offer it");
             }
         }
+        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         let unusable = |what: &str, nearest: u32| io::Error::other(format!("{what} must be {nearest}"));
         config.set_max_background(MAX_BACKGROUND).map_err(|n| unusable("max_background", n.into()))?;
         config.set_max_write(MAX_IO_BYTES as u32).map_err(|n| unusable("max_write", n))?;
@@ -171,22 +166,13 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        SetAttr { mode, uid, gid, size, atime, mtime, .. }: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let change = AttributeChange {
-            mode: mode.map(permissions),
+            mode: mode.map(|mode| mode.bits()),
             uid,
             gid,
             size_bytes: size,
@@ -210,29 +196,51 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
+        owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let Some(new) = new_inode(mode, rdev) else { return reply.error(Errno::from_i32(libc::EINVAL)) };
-        let (place, credentials) = (place(parent, name), self.credentials(request, umask));
+        let Some(new) = new_inode(kind, rdev) else { return reply.error(Errno::from_i32(libc::EINVAL)) };
+        let (place, credentials) = (place(parent, name), self.credentials(request, owner, umask));
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
         self.run_if((request, need), "mknod", reply, move |server, reply| async move {
-            server.make(place, new, permissions(mode), credentials, reply).await;
+            server.make(place, new, mode.bits(), credentials, reply).await;
         });
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
-        let (place, credentials) = (place(parent, name), self.credentials(request, umask));
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _labels: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let (place, credentials) = (place(parent, name), self.credentials(request, owner, umask));
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
         self.run_if((request, need), "mkdir", reply, move |server, reply| async move {
-            server.make(place, NewInode::Directory, permissions(mode), credentials, reply).await;
+            server.make(place, NewInode::Directory, mode.bits(), credentials, reply).await;
         });
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, link_name: &OsStr, target: &Path, reply: ReplyEntry) {
-        let (place, credentials) = (place(parent, link_name), self.credentials(request, 0));
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _labels: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let (place, credentials) = (place(parent, link_name), self.credentials(request, owner, Mode::empty()));
         let new = NewInode::Symlink { target: target.as_os_str().as_bytes().to_vec() };
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
         self.run_if((request, need), "symlink", reply, move |server, reply| async move {
@@ -272,6 +280,7 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _whiteout_owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let Some(mode) = rename_mode(flags) else {
@@ -289,23 +298,52 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let wish = Create {
             parent: inode(parent),
             name: name.as_bytes().to_vec(),
-            mode: permissions(mode),
-            credentials: self.credentials(request, umask),
-            flags: OpenFlags(flags),
+            mode: mode.bits(),
+            credentials: self.credentials(request, owner, umask),
+            flags,
             thread: thread_of(request),
         };
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
         self.run_if((request, need), "create", reply, move |server, reply| async move {
             server.create(wish, reply).await;
         });
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        kill_suid_gid: bool,
+        owner: Owner,
+        labels: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
+        self.create(
+            request,
+            parent,
+            OsStr::from_bytes(NO_NAME),
+            mode,
+            umask,
+            flags,
+            kill_suid_gid,
+            owner,
+            labels,
+            reply,
+        );
     }
 
     fn getlk(
@@ -316,8 +354,7 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        _pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let wish = Wish { owner, start, end, kind, thread: thread_of(request) };
@@ -332,12 +369,12 @@ impl Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let asking = Asking { request: request.unique().0, process: pid, sleeps: sleep };
+        let asking = Asking { request: request.request_id().0, process: pid, sleeps: sleep };
         let wish = Wish { owner, start, end, kind, thread: thread_of(request) };
         let request = move |server: Rc<Server>| async move {
             server.serve_once(kernel_request(asking.request), server.setlk(fh, wish, asking, reply)).await;
@@ -393,11 +430,12 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags {
+        let mode = match flags.bits() {
             0 => XattrMode::CreateOrReplace,
             libc::XATTR_CREATE => XattrMode::Create,
             libc::XATTR_REPLACE => XattrMode::Replace,
@@ -430,10 +468,13 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        self.run("fallocate", move |server| async move { server.fallocate(fh, offset, length, mode, reply).await });
+        self.run(
+            "fallocate",
+            move |server| async move { server.fallocate(fh, offset, length, mode.bits(), reply).await },
+        );
     }
 
     // Everything else is answered as if there were no ioctls at all.
@@ -454,7 +495,7 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn lseek(&self, request: &Request, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, request: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         let thread = thread_of(request);
         self.run("lseek", move |server| async move { server.lseek(fh, offset, whence, thread, reply).await });
     }
@@ -470,7 +511,7 @@ impl Filesystem for Adapter {
         offset_out: u64,
         length: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let range = CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length };
         self.run("copy_file_range", move |server| async move { server.copy_file_range(range, reply).await });

@@ -55,18 +55,18 @@ fn system_time(time: Timestamp) -> SystemTime {
     whole.and_then(|whole| whole.checked_add(nanoseconds)).unwrap_or(UNIX_EPOCH)
 }
 
-/// A time that the kernel set, as fuser hands it on. Before 1970 fuser 0.18 takes the nanoseconds, which count forward, for
-/// a part of the way back: -5 s and 1 ns arrives as 5.000000001 s before the epoch. What it was given is read out of that.
+/// As in a timespec, the nanoseconds count forward before 1970 too.
 fn timestamp(time: SystemTime) -> Timestamp {
-    let parts = |d: Duration| (i64::try_from(d.as_secs()).unwrap_or(i64::MAX), d.subsec_nanos());
-    let (seconds, nanoseconds) = match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => parts(after),
-        Err(before) => {
-            let (seconds, nanoseconds) = parts(before.duration());
-            (-seconds, nanoseconds)
-        }
+    const NANOSECONDS: i128 = 1_000_000_000;
+    let since_epoch = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos().cast_signed(),
+        Err(before) => -before.duration().as_nanos().cast_signed(),
     };
-    Timestamp { seconds, nanoseconds }
+    // A `SystemTime` is a timespec, so both parts fit.
+    Timestamp {
+        seconds: since_epoch.div_euclid(NANOSECONDS) as i64,
+        nanoseconds: since_epoch.rem_euclid(NANOSECONDS) as u32,
+    }
 }
 
 pub fn time_change(time: fuser::TimeOrNow) -> TimeChange {
@@ -90,7 +90,7 @@ pub fn direct_io(command: u32, room_bytes: u32) -> Option<[u8; DIRECT_IO_INFO_BY
     }
     let largest = i32::MAX.cast_unsigned() & !(DIRECT_IO_UNIT - 1);
     let mut answer = [0; DIRECT_IO_INFO_BYTES];
-    for (field, value) in answer.chunks_exact_mut(4).zip([DIRECT_IO_UNIT, DIRECT_IO_UNIT, largest]) {
+    for (field, value) in answer.as_chunks_mut::<4>().0.iter_mut().zip([DIRECT_IO_UNIT, DIRECT_IO_UNIT, largest]) {
         field.copy_from_slice(&value.to_ne_bytes());
     }
     Some(answer)
@@ -111,9 +111,9 @@ mod tests {
     }
 
     #[test]
-    fn times_before_1970_are_what_the_kernel_set_although_fuser_turns_their_nanoseconds_around() {
+    fn the_nanoseconds_of_a_time_before_1970_count_forward() {
         let at = |seconds, nanoseconds| Timestamp { seconds, nanoseconds };
-        assert_eq!(timestamp(UNIX_EPOCH - Duration::new(5, 999_999_999)), at(-5, 999_999_999));
+        assert_eq!(timestamp(UNIX_EPOCH - Duration::new(5, 999_999_999)), at(-6, 1));
         assert_eq!(timestamp(UNIX_EPOCH - Duration::new(1, 0)), at(-1, 0));
         assert_eq!(timestamp(UNIX_EPOCH + Duration::new(0, 1)), at(0, 1));
         assert_eq!(timestamp(UNIX_EPOCH + Duration::new(1_700_000_000, 999_999_999)), at(1_700_000_000, 999_999_999));

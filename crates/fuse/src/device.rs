@@ -43,20 +43,6 @@ const TO_READ: Interest = Interest::READABLE.add(Interest::ERROR);
 /// `FUSE_NOTIFY_RESEND`
 const RESEND: u32 = 7;
 
-/// Where a request says what it is, and two of those kinds.
-const KIND: std::ops::Range<usize> = 4..8;
-const CREATE: u32 = 35;
-const TMPFILE: u32 = 51;
-
-/// `FUSE_TMPFILE` is a create whose name is a slash. fuser knows only the create.
-fn without_a_name(request: &mut [u8]) {
-    if let Some(kind) = request.get_mut(KIND)
-        && *kind == TMPFILE.to_ne_bytes()
-    {
-        kind.copy_from_slice(&CREATE.to_ne_bytes());
-    }
-}
-
 /// The descriptors of a mount, before it is served.
 pub struct Descriptors {
     device: OwnedFd,
@@ -257,8 +243,7 @@ fn take_batch(
             Err((Some(Errno::NOENT | Errno::INTR), _)) => continue,
             Err((_, error)) => return Err(error),
         };
-        let request = &mut buffer[..length];
-        without_a_name(request);
+        let request = &buffer[..length];
         if !serve_directly(server, device, request, None) {
             return Ok(BatchEnd::ForFuser { length });
         }

@@ -72,7 +72,7 @@ impl Listing for ReplyDirectoryPlus {
             None => dot_attributes(inode, kind),
         };
         let name = OsStr::from_bytes(name);
-        ReplyDirectoryPlus::add(self, INodeNo(inode.0), offset, name, &TTL, &attributes, Generation(0))
+        ReplyDirectoryPlus::add(self, offset, name, &TTL, &attributes, Generation(0))
     }
 }
 

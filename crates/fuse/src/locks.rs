@@ -1,6 +1,6 @@
 //! fcntl and flock on the mount: from the kernel's numbers to the client's locks (SEMANTICS S4).
 //!
-//! fuser does not hand on whether flock(2) asked, so flock is a lock on all bytes, as on NFS. The owner is a number that
+//! flock(2) is a lock on all bytes, as on NFS. The owner is a number that
 //! the kernel makes of the process (POSIX) or of the open file description (OFD, flock).
 
 use crate::errno::reported;
@@ -8,7 +8,7 @@ use crate::files::answer;
 use crate::killed::unless_killed;
 use crate::marks::{LockUse, lock_use};
 use crate::server::Server;
-use fuser::{Errno, ReplyEmpty, ReplyLock};
+use fuser::{Errno, LockType, ReplyEmpty, ReplyLock};
 use std::future::pending;
 use weft_client::{KernelThread, LockOutcome, LockRequest};
 use weft_proto::namespace::LockWait;
@@ -20,8 +20,7 @@ pub struct Wish {
     /// First and last byte.
     pub start: u64,
     pub end: u64,
-    /// F_RDLCK, F_WRLCK or F_UNLCK
-    pub kind: i32,
+    pub kind: LockType,
     pub thread: Option<KernelThread>,
 }
 
@@ -44,20 +43,19 @@ impl Wish {
     }
 
     /// `None` to unlock.
-    fn kind(&self) -> Result<Option<LockKind>, ErrorKind> {
+    const fn kind(&self) -> Option<LockKind> {
         match self.kind {
-            libc::F_RDLCK => Ok(Some(LockKind::Shared)),
-            libc::F_WRLCK => Ok(Some(LockKind::Exclusive)),
-            libc::F_UNLCK => Ok(None),
-            other => Err(ErrorKind::Invalid(format!("there is no kind of lock {other}"))),
+            LockType::Read => Some(LockKind::Shared),
+            LockType::Write => Some(LockKind::Exclusive),
+            LockType::Unlock => None,
         }
     }
 }
 
-const fn kernel_kind(kind: LockKind) -> i32 {
+const fn kernel_kind(kind: LockKind) -> LockType {
     match kind {
-        LockKind::Shared => libc::F_RDLCK,
-        LockKind::Exclusive => libc::F_WRLCK,
+        LockKind::Shared => LockType::Read,
+        LockKind::Exclusive => LockType::Write,
     }
 }
 
@@ -66,7 +64,7 @@ impl Server {
         let outcome = async {
             let open = self.handles.file(handle)?;
             let range = wish.range()?;
-            let Some(kind) = wish.kind()? else {
+            let Some(kind) = wish.kind() else {
                 open.file.unlock(wish.owner(), range).await?;
                 return Ok(LockOutcome::Locked);
             };
@@ -116,7 +114,7 @@ impl Server {
         let test = async {
             let open = self.handles.file(handle)?;
             let kind =
-                wish.kind()?.ok_or_else(|| ErrorKind::Invalid("nothing is in the way of unlocking".to_owned()))?;
+                wish.kind().ok_or_else(|| ErrorKind::Invalid("nothing is in the way of unlocking".to_owned()))?;
             let holder = open.file.lock_conflict(wish.owner(), wish.range()?, kind).await?;
             if holder.is_none() {
                 open.file.freshen_size().await;
@@ -131,7 +129,7 @@ impl Server {
             Ok(Some((holder, process))) => {
                 reply.locked(holder.range.first, holder.range.last, kernel_kind(holder.kind), process);
             }
-            Ok(None) => reply.locked(wish.start, wish.end, libc::F_UNLCK, 0),
+            Ok(None) => reply.locked(wish.start, wish.end, LockType::Unlock, 0),
             Err(errno) => reply.error(errno),
         }
     }

@@ -35,14 +35,14 @@ fn answer_xattr(result: Result<Vec<u8>, Errno>, room: u32, reply: ReplyXattr) {
 }
 
 /// What mknod makes.
-pub fn new_inode(mode: u32, device: u32) -> Option<NewInode> {
-    let kind = match mode & libc::S_IFMT {
-        0 | libc::S_IFREG => return Some(NewInode::Regular),
-        libc::S_IFIFO => FileKind::Fifo,
-        libc::S_IFSOCK => FileKind::Socket,
-        libc::S_IFCHR => FileKind::CharacterDevice,
-        libc::S_IFBLK => FileKind::BlockDevice,
-        _ => return None,
+pub fn new_inode(kind: fuser::FileType, device: u32) -> Option<NewInode> {
+    let kind = match kind {
+        fuser::FileType::RegularFile => return Some(NewInode::Regular),
+        fuser::FileType::NamedPipe => FileKind::Fifo,
+        fuser::FileType::Socket => FileKind::Socket,
+        fuser::FileType::CharDevice => FileKind::CharacterDevice,
+        fuser::FileType::BlockDevice => FileKind::BlockDevice,
+        fuser::FileType::Directory | fuser::FileType::Symlink => return None,
     };
     Some(NewInode::Device { kind, device })
 }

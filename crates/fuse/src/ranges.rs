@@ -4,7 +4,7 @@ use crate::errno::reported;
 use crate::files::answer;
 use crate::killed::unless_killed;
 use crate::server::Server;
-use fuser::{Errno, ReplyEmpty, ReplyLseek, ReplyWrite};
+use fuser::{Errno, ReplyCopyFileRange, ReplyEmpty, ReplyLseek, Whence};
 use weft_client::{FileHandle, KernelThread, Seek, SizeEffect};
 use weft_types::ErrorKind;
 
@@ -43,7 +43,7 @@ impl Server {
         answer("fallocate", allocate.await, reply);
     }
 
-    pub async fn copy_file_range(&self, range: CopyRange, reply: ReplyWrite) {
+    pub async fn copy_file_range(&self, range: CopyRange, reply: ReplyCopyFileRange) {
         let copy = async {
             let (from, to) = (self.handles.file(range.from.0)?, self.handles.file(range.to.0)?);
             to.rollback.borrow_mut().other_request();
@@ -52,7 +52,7 @@ impl Server {
             Ok(copied)
         };
         match copy.await {
-            Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
+            Ok(copied) => reply.copied(copied),
             Err(error) => reply.error(reported("copy_file_range", &error)),
         }
     }
@@ -72,20 +72,18 @@ impl Server {
     pub async fn lseek(
         &self,
         handle: fuser::FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         thread: Option<KernelThread>,
         reply: ReplyLseek,
     ) {
         let seek = match whence {
-            libc::SEEK_DATA => Seek::Data,
-            libc::SEEK_HOLE => Seek::Hole,
-            _ => return reply.error(Errno::from_i32(libc::EINVAL)),
+            Whence::Data => Seek::Data,
+            Whence::Hole => Seek::Hole,
         };
-        let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::from_i32(libc::ENXIO)) };
         let found = async { self.handles.file(handle)?.file.seek(offset, seek).await };
         match unless_killed("lseek", thread, found).await {
-            Ok(Some(at)) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),
+            Ok(Some(at)) => reply.offset(at),
             Ok(None) => reply.error(Errno::from_i32(libc::ENXIO)),
             Err(errno) => reply.error(errno),
         }

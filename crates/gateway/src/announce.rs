@@ -69,7 +69,7 @@ pub fn tickle(local: SocketAddr, peer: SocketAddr) -> io::Result<()> {
     ]
     .concat();
     let summed = [&octets(local)[..], &octets(peer), &TCP_AND_LENGTH, &segment].concat();
-    let sum: u32 = summed.chunks_exact(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
+    let sum: u32 = summed.as_chunks::<2>().0.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
     let folded = (sum & 0xffff) + (sum >> 16);
     segment[16..18].copy_from_slice(&(!((folded + (folded >> 16)) as u16)).to_be_bytes());
     let socket = Socket::new(Domain::for_address(local), Type::RAW.nonblocking(), Some(Protocol::TCP))?;

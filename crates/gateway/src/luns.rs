@@ -289,7 +289,7 @@ fn choose_number(
             .filter(is_free)
             .ok_or_else(|| format!("the service has a LUN {}: choose another number", lun.0));
     }
-    let labelled = if let Past::Was(lun, was) = candidate.past { Some(lun).filter(|_| was == id) } else { None };
+    let labelled = if let Past::Was(lun, was) = candidate.past { (was == id).then_some(lun) } else { None };
     let former = history.0.iter().rev().filter(|used| used.id == id).map(|used| used.lun);
     let mut numbers = former.chain(labelled).chain((0..=u8::MAX).map(LunNumber));
     numbers.find(|lun| is_free(lun) && other_disk_at(*lun).is_none()).ok_or_else(|| {

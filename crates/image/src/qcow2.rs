@@ -53,7 +53,7 @@ pub fn check_length(file: &File, part: &Range<u64>, path: &Path) -> Outcome {
     let offset_bits = 62 - (cluster_bits - 8);
     let mut compressed_end = 0;
     let l1 = read(big(&header, 40..48), big(&header, 36..40) * 8)?;
-    for table in l1.chunks_exact(8).map(|entry| big(entry, 0..8) & OFFSET_MASK).filter(|table| *table != 0) {
+    for table in l1.as_chunks::<8>().0.iter().map(|entry| big(entry, 0..8) & OFFSET_MASK).filter(|table| *table != 0) {
         let l2 = read(table, 1 << cluster_bits)?;
         for entry in l2.chunks_exact(entry_bytes).map(|entry| big(entry, 0..8)).filter(|entry| entry & COMPRESSED != 0)
         {

@@ -97,7 +97,7 @@ fn partitioned_bytes(head: &[u8]) -> Option<u64> {
     if !has_boot_sector(head) {
         return None;
     }
-    let entries = head[446..BOOT_SIGNATURE.start].chunks_exact(16);
+    let entries = head[446..BOOT_SIGNATURE.start].as_chunks::<16>().0.iter();
     // The boot sector of a file system has code or text in this place.
     if entries.clone().any(|entry| entry[0] & 0x7f != 0) {
         return None;

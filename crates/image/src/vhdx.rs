@@ -26,11 +26,12 @@ fn parameters(file: &File, start: u64) -> Option<(u32, u32)> {
         file.read_exact_at(&mut bytes, start.checked_add(at)?).ok().map(|()| bytes)
     };
     let regions = read(REGION_TABLE_AT, TABLE_BYTES)?;
-    let region = regions[16..].chunks_exact(ENTRY_BYTES).find(|entry| word(entry, 0) == Some(METADATA_REGION))?;
+    let region =
+        regions[16..].as_chunks::<ENTRY_BYTES>().0.iter().find(|entry| word(*entry, 0) == Some(METADATA_REGION))?;
     let metadata_at = u64::from_le_bytes(*region[16..].first_chunk()?);
     let items = read(metadata_at, TABLE_BYTES)?;
     let item = |id: u32, at: u64| {
-        let entry = items[32..].chunks_exact(ENTRY_BYTES).find(|entry| word(entry, 0) == Some(id))?;
+        let entry = items[32..].as_chunks::<ENTRY_BYTES>().0.iter().find(|entry| word(*entry, 0) == Some(id))?;
         word(&read(metadata_at.checked_add(u64::from(word(entry, 16)?) + at)?, 4)?, 0)
     };
     item(FILE_PARAMETERS, 4).zip(item(LOGICAL_SECTOR_SIZE, 0))

@@ -13,7 +13,7 @@ pub fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, StateError> {
 }
 
 pub(crate) fn encode_as<T: Serialize>(version: u8, record: &T) -> Result<Vec<u8>, StateError> {
-    postcard::to_extend(record, vec![version])
+    postcard::serialize_with_flavor(record, vec![version])
         .map_err(|e| StateError::Store(format!("a metadata record cannot be encoded: {e}")))
 }
 

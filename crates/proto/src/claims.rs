@@ -31,7 +31,7 @@ pub fn encode(claims: impl IntoIterator<Item = Claim>) -> Vec<u8> {
 
 /// Leaves out the roles of later releases.
 pub fn decode(stored: &[u8]) -> impl Iterator<Item = Claim> {
-    stored.chunks_exact(9).filter_map(|claim| {
+    stored.as_chunks::<9>().0.iter().filter_map(|claim| {
         let role = [Role::Directory, Role::Export, Role::Lun].into_iter().find(|role| *role as u8 == claim[0])?;
         Some(Claim { role, inode: InodeNumber(u64::from_be_bytes(*claim.last_chunk()?)) })
     })

@@ -68,7 +68,7 @@ pub fn encode_hello_as<T: Serialize>(version: u32, body: &T) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     // Serializing a plain value into a vector cannot fail; an empty body would be refused by the peer.
-    out.extend_from_slice(&postcard::to_stdvec(body).unwrap_or_default());
+    out.extend_from_slice(&postcard::to_vec(body).unwrap_or_default());
     out
 }
 

@@ -411,7 +411,7 @@ mod tests {
     #[test]
     fn data_of_entries_come_back_from_the_payload() {
         let message = append();
-        let header = postcard::to_stdvec(&message).unwrap();
+        let header = postcard::to_vec(&message).unwrap();
         assert!(header.len() < 100, "no data in the header");
         let mut decoded: Message = postcard::from_bytes(&header).unwrap();
         let payload: Vec<u8> = message.payload().flatten().copied().collect();
@@ -432,7 +432,7 @@ mod tests {
         let sent = [envelope(0, append()), envelope(1, Message::Sync { epoch: Epoch(1) }), envelope(2, append())];
         let unpack = |lengths: [usize; 3], payload: &[u8]| {
             let header = Bundle(sent.iter().cloned().zip(lengths.map(|length| length as u32)).collect());
-            let decoded: Bundle = postcard::from_bytes(&postcard::to_stdvec(&header).unwrap()).unwrap();
+            let decoded: Bundle = postcard::from_bytes(&postcard::to_vec(&header).unwrap()).unwrap();
             decoded.unpack(Bytes::copy_from_slice(payload))
         };
         let payload = [[1; BLOCK_SIZE], [2; BLOCK_SIZE]].concat();

@@ -58,7 +58,8 @@ pub enum CodecError {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    postcard::to_extend(value, vec![FORMAT_VERSION]).map_err(|error| CodecError::Malformed(error.to_string()))
+    postcard::serialize_with_flavor(value, vec![FORMAT_VERSION])
+        .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {

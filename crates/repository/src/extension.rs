@@ -33,7 +33,7 @@ pub(crate) trait Extended: Serialize + DeserializeOwned {
 }
 
 pub(crate) fn encode(value: &impl Extended) -> Result<Vec<u8>> {
-    let bytes = postcard::to_stdvec(&(value, value.extension())).map_err(|why| Error::store("encode an index", why))?;
+    let bytes = postcard::to_vec(&(value, value.extension())).map_err(|why| Error::store("encode an index", why))?;
     if bytes.len() > MAX_INDEX_BYTES { Err(Error::TooLarge) } else { keys::compress(&bytes) }
 }
 
@@ -160,9 +160,9 @@ mod tests {
     #[test]
     fn an_extension_is_read_with_or_without_its_last_field() {
         let read = |bytes: &[u8]| postcard::from_bytes::<(Facts, Trailing<GuestState>)>(bytes).unwrap().1.0;
-        let with = postcard::to_stdvec(&(Facts::default(), Trailing(Some(GuestState::Frozen)))).unwrap();
+        let with = postcard::to_vec(&(Facts::default(), Trailing(Some(GuestState::Frozen)))).unwrap();
         assert_eq!(
-            (read(&with), read(&postcard::to_stdvec(&Facts::default()).unwrap())),
+            (read(&with), read(&postcard::to_vec(&Facts::default()).unwrap())),
             (Some(GuestState::Frozen), None)
         );
         assert!(postcard::from_bytes::<Facts>(&with).is_ok(), "an earlier release stops before it");

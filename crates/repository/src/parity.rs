@@ -34,7 +34,7 @@ fn trailer_of(body: &[u8]) -> Vec<u8> {
     let width = stripe_bytes(body.len()).max(1);
     let mut trailer = vec![0; width + SUMS_BYTES];
     let (parity, sums) = trailer.split_at_mut(width);
-    for (stripe, sum) in body.chunks(width).zip(sums.chunks_exact_mut(4)) {
+    for (stripe, sum) in body.chunks(width).zip(sums.as_chunks_mut::<4>().0) {
         xor(parity, stripe);
         sum.copy_from_slice(&crc32c::crc32c(stripe).to_le_bytes());
     }
@@ -52,7 +52,7 @@ pub(crate) fn recover(mut object: Vec<u8>) -> Option<(Vec<u8>, bool)> {
     let stored = object.split_off(body_bytes(object.len())?);
     let (mut body, width) = (object, stored.len() - SUMS_BYTES);
     let found = trailer_of(&body);
-    let sums = stored[width..].chunks_exact(4).zip(found[width..].chunks_exact(4));
+    let sums = stored[width..].as_chunks::<4>().0.iter().zip(found[width..].as_chunks::<4>().0);
     let bad: Vec<usize> = sums.enumerate().filter(|(_, (stored, found))| stored != found).map(|(at, _)| at).collect();
     let difference: Vec<u8> = stored[..width].iter().zip(&found).map(|(stored, found)| stored ^ found).collect();
     if let [stripe, ..] = bad[..]
@@ -80,7 +80,7 @@ pub(crate) fn recover(mut object: Vec<u8>) -> Option<(Vec<u8>, bool)> {
 pub(crate) fn guard_of(rest: &[u8], guard_bytes: usize) -> Vec<u8> {
     let mut guard = vec![0; guard_bytes];
     let (parity, sums) = guard.split_at_mut(BLOCK_BYTES);
-    for (block, sum) in rest.chunks(BLOCK_BYTES).take(GUARDED_BLOCKS).zip(sums.chunks_exact_mut(4)) {
+    for (block, sum) in rest.chunks(BLOCK_BYTES).take(GUARDED_BLOCKS).zip(sums.as_chunks_mut::<4>().0) {
         xor(parity, block);
         sum.copy_from_slice(&crc32c::crc32c(block).to_le_bytes());
     }
@@ -92,7 +92,7 @@ pub(crate) fn recover_by_guard(rest: &mut [u8], guard: &[u8]) {
     let mut difference = guard_of(rest, guard.len());
     xor(&mut difference, guard);
     let (parity, sums) = difference.split_at(BLOCK_BYTES);
-    let bad = sums.chunks_exact(4).position(|sum| sum != [0; 4]);
+    let bad = sums.as_chunks::<4>().0.iter().position(|sum| *sum != [0; 4]);
     if let Some(block) = bad.and_then(|bad| rest.chunks_mut(BLOCK_BYTES).nth(bad)) {
         xor(block, parity);
     }

@@ -37,7 +37,7 @@ pub enum Opened {
 }
 
 fn config_of(wrapped: &WrappedKey) -> Result<Bytes> {
-    let wrapped = postcard::to_stdvec(wrapped).map_err(|why| Error::store("encode the key", why))?;
+    let wrapped = postcard::to_vec(wrapped).map_err(|why| Error::store("encode the key", why))?;
     Ok(parity::protect([&MAGIC[..], &VERSION.to_le_bytes(), &wrapped].concat()).into())
 }
 

@@ -53,7 +53,8 @@ pub(crate) fn assemble<D: Disk>(
         let end = (last + 1) * BLOCK_SIZE;
         chunk.buffer[end.min(reach_bytes as usize)..end].fill(0);
     }
-    for (bytes, _) in chunk.buffer.chunks_exact_mut(BLOCK_SIZE).zip(&chunk.is_found).filter(|(_, is_found)| !**is_found)
+    for (bytes, _) in
+        chunk.buffer.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().zip(&chunk.is_found).filter(|(_, is_found)| !**is_found)
     {
         bytes.fill(0);
     }

@@ -108,7 +108,7 @@ impl<D: Disk> Volume<'_, D> {
         let flawed = match assemble(self, file, ChunkIndex(index as u32), buffer) {
             Assembled::Nothing(flaw) => flaw.map(|flaw| (bytes.clone(), flaw)).into_iter().collect(),
             Assembled::Blocks(flaws) => {
-                let with_data = blocks().zip(buffer.chunks_exact(BLOCK_SIZE)).filter(|(_, bytes)| **bytes != ZEROS);
+                let with_data = blocks().zip(buffer.as_chunks::<BLOCK_SIZE>().0).filter(|(_, bytes)| **bytes != ZEROS);
                 for (run, ()) in BlockRange::runs(with_data.map(|(block, _)| (block, ()))) {
                     let Range { start, end } = in_file(run);
                     output.write_at(&buffer[(start - bytes.start) as usize..(end - bytes.start) as usize], start)?;

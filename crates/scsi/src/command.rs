@@ -244,7 +244,7 @@ pub fn unmap_list(list: &[u8], unit_blocks: u64) -> Result<Vec<Blocks>, Sense> {
         return Ok(Vec::new());
     }
     let (header, descriptors) = list.split_at_checked(8).ok_or(Sense::PARAMETER_LIST_LENGTH)?;
-    let descriptors = descriptors[..descriptors.len().min(number(&header[2..4]) as usize)].chunks_exact(16);
+    let descriptors = descriptors[..descriptors.len().min(number(&header[2..4]) as usize)].as_chunks::<16>().0.iter();
     if descriptors.len() > MAX_UNMAP_DESCRIPTORS as usize {
         return Err(Sense::INVALID_PARAMETER);
     }

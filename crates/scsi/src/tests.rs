@@ -141,7 +141,7 @@ mod decoders {
     fn reservations(bytes: &[u8]) -> Outcome {
         let hosts = ["a", "b", "c"].map(nexus);
         let mut unit = registered(&hosts);
-        for step in bytes.chunks_exact(4) {
+        for step in bytes.as_chunks::<4>().0 {
             let parameters = [step[2] & 3, step[2] >> 2 & 3, 0].map(|key| u64::from(key).to_be_bytes()).concat();
             let action = Action::decode(step[1] % 7).unwrap();
             if let Ok(change) =

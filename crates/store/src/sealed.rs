@@ -35,7 +35,7 @@ pub(crate) enum Unsealed<T> {
 
 pub(crate) fn write<D: Disk, T: Serialize>(disk: &D, seal: Seal, value: &T) -> Result<()> {
     let mut bytes = vec![0; HEADER_BYTES];
-    bytes = postcard::to_extend(value, bytes)
+    bytes = postcard::serialize_with_flavor(value, bytes)
         .map_err(|error| StoreError::Corrupt { file: seal.path.to_owned(), what: error.to_string() })?;
     let length = (bytes.len() - HEADER_BYTES) as u32;
     bytes[0..8].copy_from_slice(&seal.magic);

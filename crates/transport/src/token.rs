@@ -102,7 +102,7 @@ impl Token {
     }
 
     pub(crate) fn body(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// The text form. It holds the secret: show it once, to the one who asked for it.

@@ -14,6 +14,7 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::fmt;
 
 /// Memory that a value may take whatever its length: a batch of commands, each a few bytes on the wire.
@@ -67,8 +68,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 ///
 /// # Errors
 /// When the type cannot be written in postcard (a sequence of unknown length); no type of ours is such.
-pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(value)
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, postcard::SerializerError<Infallible, Infallible>> {
+    postcard::to_vec(value)
 }
 
 /// A number that counts something may be read if it can be counted on from. Nothing counts this far: at a billion a

@@ -63,7 +63,6 @@ pub struct Settings {
     pub logs: PathBuf,
 }
 
-#[must_use]
 pub fn main() -> ExitCode {
     let options = Options::parse();
     let outcome = if let Some(settings) = &options.life {

@@ -184,7 +184,7 @@ impl Report {
 /// A reader that has gone must not end the run in the middle.
 fn progress(audience: Audience) -> impl Fn(&str) + Sync {
     move |line| {
-        let line = format!("[{}] {}", jiff::Zoned::now().strftime("%H:%M:%S"), printable(line));
+        let line = format!("[{}] {}", jiff::ZonedDateTime::now().strftime("%H:%M:%S"), printable(line));
         if audience == Audience::Person { tell(&line) } else { eprintln!("{line}") }
     }
 }

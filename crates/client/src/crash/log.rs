@@ -104,7 +104,7 @@ impl CrashLog {
     }
 
     pub fn put(&self, key: Key, value: &impl Serialize) {
-        let (value, mut contents) = (or_abort(postcard::to_stdvec(value)), self.contents());
+        let (value, mut contents) = (or_abort(postcard::to_vec(value)), self.contents());
         if contents.values.get(&key) != Some(&value) {
             or_abort(contents.append(&self.files, &Record::Put(key, &value)));
             contents.values.insert(key, value);
@@ -145,7 +145,7 @@ fn or_abort<T, E: std::fmt::Display>(result: Result<T, E>) -> T {
 }
 
 fn encode(record: &Record<'_>, to: Vec<u8>) -> io::Result<Vec<u8>> {
-    postcard::to_extend(record, to).map_err(io::Error::other)
+    postcard::serialize_with_flavor(record, to).map_err(io::Error::other)
 }
 
 impl Contents {

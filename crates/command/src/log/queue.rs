@@ -46,7 +46,7 @@ impl Queue {
 
     pub fn send(&self, line: &[u8]) {
         let add = |queued: usize| Some(queued + weight_bytes(line)).filter(|sum| *sum <= MOST_QUEUED_BYTES);
-        if self.counters.queued_bytes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok() {
+        if self.counters.queued_bytes.try_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok() {
             // A lossy writer never fails.
             let _ = self.writer.clone().write(line);
         } else {

@@ -3,7 +3,7 @@
 //! Guarantees: the requests of a round are returned in the kernel's order, and before any of a later round; a round takes no more than
 //! the budget has room for, and one request at least.
 
-use super::{REQUEST_BYTES, new_buffer, without_a_name};
+use super::{REQUEST_BYTES, new_buffer};
 use crate::recovery::kernel_request;
 use crate::server::Server;
 use bytes::Bytes;
@@ -91,10 +91,7 @@ pub fn look(device: &OwnedFd) -> io::Result<()> {
 }
 
 fn read_one(device: &OwnedFd, mut buffer: Vec<u8>) -> (Result<Bytes, Errno>, Vec<u8>) {
-    let request = rustix::io::read(device, &mut *buffer).map(|length| {
-        without_a_name(&mut buffer[..length]);
-        Bytes::copy_from_slice(&buffer[..length])
-    });
+    let request = rustix::io::read(device, &mut *buffer).map(|length| Bytes::copy_from_slice(&buffer[..length]));
     (request, buffer)
 }
 

@@ -45,7 +45,9 @@ fn parse(value: &[u8]) -> Result<Vec<Entry>, ErrorKind> {
         return Err(invalid());
     }
     let entries: Vec<Entry> = body
-        .chunks_exact(ENTRY_BYTES)
+        .as_chunks::<ENTRY_BYTES>()
+        .0
+        .iter()
         .map(|e| Entry {
             tag: u16::from_le_bytes([e[0], e[1]]),
             permissions: u16::from_le_bytes([e[2], e[3]]),

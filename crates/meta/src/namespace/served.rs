@@ -187,7 +187,7 @@ fn to_writer(space: &Space<'_, '_>, session: SessionId, inode: InodeNumber) -> R
     let Some(why) = claims.objection(inode, || "the file".to_owned()) else { return Ok(None) };
     Ok(match SessionKind::of(&mount_point(space, session)?) {
         SessionKind::Service(own) if claims.on(inode).all(|(service, _)| service != own) => {
-            Some(why).filter(|_| !planted(Mutant::WriteLunOfOtherService))
+            (!planted(Mutant::WriteLunOfOtherService)).then_some(why)
         }
         _ => None,
     })

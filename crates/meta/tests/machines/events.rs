@@ -45,9 +45,7 @@ fn outage(w: &mut World) -> Vec<TypedEvent> {
 #[test]
 fn events_keep_their_texts_when_they_get_kinds() {
     let (untyped, typed) = (outage(&mut at_level(UNTYPED)), outage(&mut at_level(replay::TYPED_EVENTS)));
-    let shown = |events: &[TypedEvent]| -> Vec<_> {
-        events.iter().map(|typed| typed.event.what.clone()).collect()
-    };
+    let shown = |events: &[TypedEvent]| -> Vec<_> { events.iter().map(|typed| typed.event.what.clone()).collect() };
     assert_eq!(shown(&typed), shown(&untyped));
     assert!(typed.iter().all(|event| event.kind.is_some()), "{typed:?}");
     for severity in [None, Some(Severity::Warning), Some(Severity::Problem)] {

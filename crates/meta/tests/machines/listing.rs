@@ -3,7 +3,7 @@
 use super::snapshot_steps::shop_with;
 use super::snapshots::{ROOT, Shop};
 use weft_proto::namespace::{DetailedEntry, DirectoryCursor, EntryDetail, NamespaceReply, Query, WantedDetail};
-use weft_types::{ErrorKind, InodeNumber};
+use weft_types::InodeNumber;
 
 /// With the number of pages.
 fn read(shop: &Shop, directories: &[InodeNumber], detail: &WantedDetail) -> (Vec<DetailedEntry>, usize) {

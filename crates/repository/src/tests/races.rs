@@ -87,7 +87,7 @@ async fn race(
         Prune::DeletesParent | Prune::DeletesLender => (vec![parent.id], Timestamp::now()),
         Prune::GivesTheRunUp => (vec![], Timestamp::now() + SignedDuration::from_hours(24 * 8)),
     };
-    let base = Some(&parent).filter(|_| !matches!(prune, Prune::DeletesLender));
+    let base = (!matches!(prune, Prune::DeletesLender)).then_some(&parent);
     let (mut running, mut pruning) = (
         pin!(runner.back_up(&image, base)),
         pin!(pruner.repository.prune(&deleted, Sweep::Always, Strays::Delete, now)),

@@ -294,6 +294,6 @@ fn check_object_end(
 
 fn is_damaged(pg: PgId, entry: &Entry) -> bool {
     let Effect::Write { chunk, range, hashes, .. } = &entry.header.effect else { return false };
-    let blocks = range.blocks().zip(entry.data.chunks_exact(BLOCK_SIZE)).zip(hashes);
+    let blocks = range.blocks().zip(entry.data.as_chunks::<BLOCK_SIZE>().0).zip(hashes);
     blocks.into_iter().any(|((block, bytes), hash)| block_hash(pg.volume, *chunk, block, bytes) != *hash)
 }

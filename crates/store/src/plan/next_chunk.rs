@@ -290,7 +290,7 @@ impl<D: Disk> NextChunk<D> {
             return;
         }
         piece.segment.note_unreadable();
-        for (at, block) in into.chunks_exact_mut(BLOCK_SIZE).enumerate() {
+        for (at, block) in into.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().enumerate() {
             if let Some(patch) = piece.segment.patch_at(piece.offset + (at * BLOCK_SIZE) as u32) {
                 block.copy_from_slice(&patch);
             } else if let Err(error) = piece.segment.file.read_exact_at(block, offset + (at * BLOCK_SIZE) as u64) {

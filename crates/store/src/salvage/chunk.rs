@@ -113,7 +113,7 @@ impl<D: Disk> ChunkCopy<'_, D> {
             return vec![true; run.count.into()];
         }
         run.blocks()
-            .zip(bytes.chunks_exact_mut(BLOCK_SIZE))
+            .zip(bytes.as_chunks_mut::<BLOCK_SIZE>().0)
             .map(|(block, bytes)| read(block, bytes).is_some())
             .collect()
     }
@@ -161,7 +161,7 @@ impl<D: Disk> ChunkCopy<'_, D> {
         let paging = self.disk.geometry.paging(self.key.size);
         let with_zeros_as = |zeros: Option<BlockHash>| {
             let mut remade = [0; PAGE_BYTES];
-            let blocks = own.clone().zip(bytes.chunks_exact(BLOCK_SIZE)).zip(&hashes);
+            let blocks = own.clone().zip(bytes.as_chunks::<BLOCK_SIZE>().0).zip(&hashes);
             for (((block, bytes), hash), place) in blocks.zip(remade.as_chunks_mut::<HASH_BYTES>().0) {
                 if page.regions & paging.region_bit(block) != 0 {
                     *place = zeros.filter(|_| *bytes == [0; BLOCK_SIZE]).unwrap_or(*hash).0.to_le_bytes();

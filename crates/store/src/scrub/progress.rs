@@ -52,7 +52,7 @@ impl Progress {
     /// # Errors
     /// When the file cannot be written. The other one is untouched.
     pub fn save<D: Disk>(&self, disk: &D) -> io::Result<()> {
-        let body = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        let body = postcard::to_vec(self).map_err(io::Error::other)?;
         let bytes = [MAGIC, &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         write_file(disk, &path(self.serial), &bytes).map(drop)
     }

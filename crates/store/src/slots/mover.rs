@@ -100,7 +100,7 @@ fn copy<F: DiskFile>(
         }
         let mut bytes = vec![0; run.len() * BLOCK_SIZE];
         if from.read_exact_at(&mut bytes, bytes_of_blocks(first)).is_err() {
-            for ((bytes, state), block) in bytes.chunks_exact_mut(BLOCK_SIZE).zip(run).zip(first..) {
+            for ((bytes, state), block) in bytes.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().zip(run).zip(first..) {
                 match from.read_exact_at(bytes, bytes_of_blocks(block)) {
                     Err(error) if is_device_failure(&error) => {
                         bytes.fill(0);

@@ -332,7 +332,7 @@ impl<D: Disk> Store<D> {
             check_entry(group, entry, end)?;
             end = entry.header.position;
             let from = bodies.len();
-            bodies = postcard::to_extend(&entry.header, bodies).map_err(|_| StoreError::Malformed {
+            bodies = postcard::serialize_with_flavor(&entry.header, bodies).map_err(|_| StoreError::Malformed {
                 pg,
                 position: entry.header.position,
                 what: "it cannot be encoded",
@@ -725,7 +725,7 @@ impl<D: Disk> Store<D> {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    postcard::to_stdvec(value)
+    postcard::to_vec(value)
         .map_err(|error| StoreError::Corrupt { file: "journal record".to_owned(), what: error.to_string() })
 }
 

@@ -391,8 +391,8 @@ impl<D: Disk> Replay<'_, D> {
         if data.len() != range.byte_len() {
             return u64::from(range.count);
         }
-        let blocks = range.blocks().zip(hashes).zip(data.chunks_exact(BLOCK_SIZE));
-        blocks.filter(|((block, hash), bytes)| block_hash(pg.volume, *chunk, *block, bytes) != **hash).count() as u64
+        let blocks = range.blocks().zip(hashes).zip(data.as_chunks::<BLOCK_SIZE>().0);
+        blocks.filter(|((block, hash), bytes)| block_hash(pg.volume, *chunk, *block, *bytes) != **hash).count() as u64
     }
 
     fn group(&mut self, pg: PgId, found: &Found<'_>) -> Result<&mut crate::group::Group> {

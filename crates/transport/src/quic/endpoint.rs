@@ -194,9 +194,15 @@ impl Endpoint {
     pub fn serve(&self, hello: Rc<Cell<Hello>>, handler: Rc<dyn Handler>) -> JoinHandle<()> {
         let (endpoint, listener) = (self.clone(), self.listener.take());
         crate::spawn_local(async move {
+            let accept_tcp = async {
+                match &listener {
+                    Some(listener) => listener.run().await,
+                    None => std::future::pending().await,
+                }
+            };
             tokio::select! {
                 () = endpoint.accept_all(listener.as_ref(), &hello, &handler) => {}
-                Some(never) = async { Some(listener.as_ref()?.run().await) } => match never {},
+                never = accept_tcp => match never {},
             }
         })
     }

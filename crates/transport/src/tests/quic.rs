@@ -1,11 +1,11 @@
 //! What only a network lane can get wrong: certificates, versions, garbage, dead and restarted peers.
 
 use super::rig::{CLUSTER, Echo, SECOND, Server, client, client_hello, echo, endpoint, node, node_hello, run, until};
-use crate::handshake::KNOWN;
 use crate::ca::Credentials;
 use crate::connection::{Handler, NoService};
 use crate::dialer::{DialTarget, PeerHandle, PeerState};
 use crate::error::{CallError, CloseReason, ConnectError, ProtocolError, SendError};
+use crate::handshake::KNOWN;
 use crate::quic::{Endpoint, EndpointConfig};
 use crate::{Authority, PeerIdentity, Service};
 use quinn::crypto::rustls::QuicClientConfig;

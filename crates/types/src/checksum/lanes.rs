@@ -61,11 +61,7 @@ fn hash_leaves(key: &ChainingValue, blocks: &Blocks, leaf: usize) -> ChainingVal
     for number in 0..MESSAGES_PER_LEAF {
         let rows = each!(lane => {
             let message: &[u8; MESSAGE_BYTES] = &blocks[lane].as_chunks().0[leaf * MESSAGES_PER_LEAF + number];
-            #[allow(unused_unsafe, reason = "Rust 1.89 needs it")]
-            // SAFETY: a prefetch of any address accesses no memory.
-            unsafe {
-                _mm_prefetch::<_MM_HINT_T0>(message.as_ptr().wrapping_add(PREFETCH_BYTES).cast());
-            }
+            _mm_prefetch::<_MM_HINT_T0>(message.as_ptr().wrapping_add(PREFETCH_BYTES).cast());
             // SAFETY: both types are plain bytes of one size.
             unsafe { transmute::<[u8; MESSAGE_BYTES], Words>(*message) }
         });

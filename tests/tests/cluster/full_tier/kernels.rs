@@ -81,7 +81,7 @@ fn a_volume_is_mounted_and_keeps_its_promises_on_the_kernels_that_debian_offers(
         let written = fs::read(directory.join("written")).unwrap();
         assert_eq!(written.len(), 1 << 20);
         assert!(
-            written.chunks_exact(8).zip(0..).all(|(word, at)| word == word_at(at * 8)),
+            written.as_chunks::<8>().0.iter().zip(0..).all(|(word, at)| *word == word_at(at * 8)),
             "other bytes are read here"
         );
     }

@@ -29,8 +29,13 @@ fn append_in_pieces(path: &Path, host: u8) {
     let mut file = OpenOptions::new().create(true).append(true).open(path).unwrap();
     let buffer = vec![host; PIECES * PAGE + PAGE];
     let begin = buffer.as_ptr().align_offset(PAGE);
-    let pieces: Vec<IoSlice<'_>> =
-        buffer[begin..].chunks_exact(PAGE).take(PIECES).map(|page| IoSlice::new(&page[..PIECE_BYTES])).collect();
+    let pieces: Vec<IoSlice<'_>> = buffer[begin..]
+        .as_chunks::<PAGE>()
+        .0
+        .iter()
+        .take(PIECES)
+        .map(|page| IoSlice::new(&page[..PIECE_BYTES]))
+        .collect();
     for _ in 0..RECORDS {
         assert_eq!(file.write_vectored(&pieces).unwrap(), PIECES * PIECE_BYTES);
     }

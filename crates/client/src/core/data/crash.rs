@@ -31,7 +31,7 @@ impl DataCore {
         for pg in self.routes.pgs() {
             let group = self.keeping.group(pg);
             group.seen = LossGeneration(0);
-            group.unplaced = Some(now).filter(|_| !planted(Mutant::TrustWithoutCopies));
+            group.unplaced = (!planted(Mutant::TrustWithoutCopies)).then_some(now);
         }
         for &(pg, seen, lost) in &progress.losses {
             let group = self.keeping.group(pg);

@@ -198,7 +198,7 @@ impl DataCore {
             (Ok(attempt), Some(pending)) => {
                 actions.push(Action::ReadLocal(attempt.read.clone()));
                 pending.state = State::Local(Box::new(attempt));
-                self.arm(ticket, Some(now + PATIENCE).filter(|_| !planted(Mutant::AwaitLocalDisk)));
+                self.arm(ticket, (!planted(Mutant::AwaitLocalDisk)).then_some(now + PATIENCE));
             }
             (attempt, _) => {
                 actions.extend(attempt.err().map(Action::FellBack));

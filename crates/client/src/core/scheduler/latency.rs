@@ -168,7 +168,7 @@ impl Latency {
     fn adjust(&mut self, share: f64, waited: [Sum; 3], now: BootTime) {
         let least = f64::from(self.load());
         let window = match self.window {
-            None => Some(FIRST_WINDOW).filter(|_| share < STARVED_SHARE),
+            None => (share < STARVED_SHARE).then_some(FIRST_WINDOW),
             Some(window) => Some(window * (0.5 + 0.5 * share / TARGET_SHARE).min(1.3)),
         };
         self.window = window.filter(|window| *window < WIDEST_WINDOW).map(|window| window.max(least));

@@ -96,7 +96,7 @@ impl<S: Session> OpenFile<S> {
                 let kept_bytes = if planted(Mutant::DiffForgetsCuts) { both_bytes } else { reach.of(both_bytes) };
                 // Behind a hole that only the earlier file has, the later one may have data.
                 let hole = if their == 0 { RunKind::Zeros } else { RunKind::Data };
-                let hole = Some(hole).filter(|_| !planted(Mutant::DiffForgetsHoles));
+                let hole = (!planted(Mutant::DiffForgetsHoles)).then_some(hole);
                 let layers = Lineage([&ours.0[..our], &theirs[..their]].concat());
                 difference.kept_bytes = kept_bytes;
                 difference.parts.push(self.part(family, 0..kept_bytes, layers, hole));

@@ -25,7 +25,7 @@ async fn false_alarm(comparisons: u64) -> Option<String> {
     for index in 0..WRITERS {
         let client = Client::open(&cluster).await;
         weft_transport::spawn_local(async move {
-            for round in 0.. {
+            for round in 0..u64::MAX {
                 client.write(client.chunk(1, index), 0, &pattern(round, 1)).await;
             }
         });

@@ -50,7 +50,7 @@ impl Guests {
         let guest = self.busy.entry(session).or_insert(Guest { heard: now, usual_p99_us: None, reports_in_vain: 0 });
         guest.heard = now;
         let p99 = f64::from(p99_us.max(1));
-        let settled = Some(self.disturbance.0).filter(|_| now.since(self.disturbance.1) >= SETTLING);
+        let settled = (now.since(self.disturbance.1) >= SETTLING).then_some(self.disturbance.0);
         // One stall must not raise what is usual by much.
         let learn = |usual: f64, seen: f64| usual + (seen.min(2.0 * usual) - usual) * LEARNING_RATE;
         guest.usual_p99_us = match (guest.usual_p99_us, settled) {

@@ -92,7 +92,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         resync_bytes_per_second: resync,
         scrub_bytes_per_second: scrub,
         scrub_period: SCRUB_PERIOD,
-        beside_guests_bytes_per_second: Some(world.mix.beside_guests_bytes_per_second).filter(|_| !world.mix.is_fair),
+        beside_guests_bytes_per_second: (!world.mix.is_fair).then_some(world.mix.beside_guests_bytes_per_second),
         rejoin_patience: world.mix.rejoin_patience,
         probes_links: world.mix.is_judged,
         ..NodeSettings::new(CLUSTER, id)

@@ -96,7 +96,7 @@ pub(crate) struct Reading {
 impl Reading {
     /// Takes what lies in the file from `offset` on, after all that lies before it. Both count whole records.
     pub(crate) fn take(&mut self, bytes: &[u8], offset: u64, salt: u64) {
-        for (record, at) in bytes.chunks_exact(RECORD_BYTES).zip((offset..).step_by(RECORD_BYTES)) {
+        for (record, at) in bytes.as_chunks::<RECORD_BYTES>().0.iter().zip((offset..).step_by(RECORD_BYTES)) {
             if at == 0 {
                 let Some(complete_to) = decode_first(record, salt) else { return };
                 self.so_far.complete_to = complete_to;

@@ -79,8 +79,8 @@ impl Scrape {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let (name, labels) = series.split_once('{').unwrap_or((series, ""));
             let parts: Vec<&str> = labels.split('"').collect();
-            let label = |pair: &[&str]| (pair[0].trim_matches([',', '=']).to_owned(), pair[1].to_owned());
-            let labels = parts.chunks_exact(2).map(label).collect();
+            let label = |pair: &[&str; 2]| (pair[0].trim_matches([',', '=']).to_owned(), pair[1].to_owned());
+            let labels = parts.as_chunks::<2>().0.iter().map(label).collect();
             Sample { name: name.to_owned(), labels, value: value.parse().unwrap() }
         };
         Self(text.lines().filter(|line| !line.starts_with('#')).map(sample).collect())

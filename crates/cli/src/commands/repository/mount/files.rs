@@ -43,7 +43,9 @@ fn failed(error: &weft_repository::Error) -> Errno {
 }
 
 fn time_of(time: Timestamp) -> SystemTime {
-    jiff::Timestamp::new(time.seconds, time.nanoseconds.cast_signed()).map_or(UNIX_EPOCH, SystemTime::from)
+    jiff::Timestamp::new(time.seconds, time.nanoseconds.cast_signed())
+        .and_then(SystemTime::try_from)
+        .unwrap_or(UNIX_EPOCH)
 }
 
 fn kind_and_size(contents: &Contents) -> (FileType, u64) {

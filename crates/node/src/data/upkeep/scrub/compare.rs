@@ -227,7 +227,7 @@ async fn judge<N: Access>(
     let host = node.host();
     let replicas = [panel.key.disk].into_iter().chain(panel.others.iter().map(|place| place.0));
     let mut votes = Votes::new(replicas.collect(), panel.wanted_replicas, trust);
-    let mut next = Some(FIRST_CHUNK).filter(|_| !panel.others.is_empty());
+    let mut next = (!panel.others.is_empty()).then_some(FIRST_CHUNK);
     while let Some(from) = next {
         let began = host.now();
         let compared;
