@@ -6,6 +6,7 @@
 //! processes, the mounts below its directory and the directory go (`weft-test-guard` does that: it outlives the test).
 //! The mount namespace is shared with the rest of the machine. Must not know: what runs in it.
 
+use crate::program::{GUARD, profile_directory};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -86,7 +87,7 @@ impl Isolation {
         let files = files.canonicalize().unwrap();
         let mut guard = Command::new("unshare")
             .arg("--net")
-            .arg(guard_program())
+            .arg(profile_directory().join(GUARD))
             .arg(&files)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -142,12 +143,4 @@ pub fn outside<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 
 fn own_namespace() -> File {
     File::open("/proc/thread-self/ns/net").unwrap()
-}
-
-/// Lies beside the directory of the test programs.
-fn guard_program() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let beside = test.parent().and_then(Path::parent).unwrap().join("weft-test-guard");
-    assert!(beside.is_file(), "{} is not built: cargo builds it with the tests of this package", beside.display());
-    beside
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
+pub(crate) const GUARD: &str = "weft-test-guard";
 const DEATH_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The `weft` binary under test: `$WEFT_BIN`, or the one beside the test program.
@@ -32,10 +33,15 @@ pub fn weft_binary_for_faketime() -> PathBuf {
     program
 }
 
-fn built_beside() -> PathBuf {
-    // Test programs lie in PROFILE/deps.
+/// Where cargo puts the programs of this test's profile. The test program lies below it, at a depth that is cargo's to choose.
+pub(crate) fn profile_directory() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let beside = test.parent().and_then(|deps| deps.parent()).unwrap().join("weft");
+    let found = test.ancestors().find(|directory| directory.join(GUARD).is_file());
+    found.unwrap_or_else(|| panic!("{GUARD} is not built: cargo builds it with the tests of this package")).to_owned()
+}
+
+fn built_beside() -> PathBuf {
+    let beside = profile_directory().join("weft");
     assert!(beside.is_file(), "{} is not built: run this test with `cargo xtask test NAME`", beside.display());
     beside
 }
@@ -46,8 +52,7 @@ fn built_beside() -> PathBuf {
 /// When the test program lies in no target directory.
 #[must_use]
 pub fn cache_directory() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    test.ancestors().nth(3).unwrap().join("guest")
+    profile_directory().with_file_name("guest")
 }
 
 /// Runs it; a failure is the test's failure.
