@@ -58,9 +58,9 @@ impl Value {
             Self::Gauge(value) => ConstGauge::new(*value).encode(encoder),
             Self::Counter(value) => ConstCounter::new(*value).encode(encoder),
             Self::Histogram { sum, count, buckets } => {
-                // The library accumulates the counts itself, and writes the largest number as +Inf.
+                // The library accumulates the counts itself.
                 let mut below = 0;
-                let each = buckets.iter().copied().chain([(f64::MAX, *count)]);
+                let each = buckets.iter().copied().chain([(f64::INFINITY, *count)]);
                 let each = each.map(|(bound, all)| (bound, all.saturating_sub(std::mem::replace(&mut below, all))));
                 encoder.encode_histogram::<NoLabelSet>(*sum, *count, &each.collect::<Vec<_>>(), None)
             }
@@ -93,36 +93,23 @@ impl Collector for Metrics {
             // Paths that are not UTF-8 can look alike, and a series must not appear twice.
             let mut written = BTreeSet::new();
             for (labels, value) in values.iter().filter(|(labels, _)| written.insert(labels)) {
-                let labels: Labels = labels.iter().map(|(name, text)| (*name, escaped(text))).collect();
-                value.encode(metric.encode_family(&labels)?)?;
+                value.encode(metric.encode_family(labels)?)?;
             }
         }
         Ok(())
     }
 }
 
-/// The library writes label values as they are.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
 pub fn text(metrics: Vec<Metric>, format: Format) -> String {
-    let is_counter = |metric: &&Metric| matches!(metric.values.first(), Some((_, Value::Counter(_))));
-    let counters: Vec<&str> = metrics.iter().filter(is_counter).map(|metric| metric.name).collect();
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(metrics)));
     let mut text = String::new();
     // Writing to a String cannot fail.
-    let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
-    if format == Format::OpenMetrics {
-        return text;
-    }
-    // The library writes OpenMetrics only. The older format differs in that it describes a counter under the name of its samples.
-    let line = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
-        ["#", keyword, name, rest] if counters.contains(&name) => format!("# {keyword} {name}_total {rest}"),
-        _ => line.to_owned(),
+    let _ = match format {
+        Format::Prometheus => prometheus_client::encoding::prometheus_text::encode(&mut text, &registry),
+        Format::OpenMetrics => prometheus_client::encoding::text::encode(&mut text, &registry),
     };
-    text.split_inclusive('\n').map(line).collect()
+    text
 }
 
 #[cfg(test)]
@@ -137,9 +124,9 @@ mod tests {
     #[test]
     fn labels_are_escaped_once_and_each_format_names_a_counter_its_way() {
         let counter = |format| of("a\"b\\c\nd", || Value::Counter(2.0), format);
-        let sample = "m_total{path=\"a\\\"b\\\\c\\nd\"} 2.0\n# EOF\n";
+        let sample = "m_total{path=\"a\\\"b\\\\c\\nd\"} 2.0\n";
         assert_eq!(counter(Format::Prometheus), format!("# HELP m_total Help\n# TYPE m_total counter\n{sample}"));
-        assert_eq!(counter(Format::OpenMetrics), format!("# HELP m Help\n# TYPE m counter\n{sample}"));
+        assert_eq!(counter(Format::OpenMetrics), format!("# HELP m Help\n# TYPE m counter\n{sample}# EOF\n"));
     }
 
     #[test]
