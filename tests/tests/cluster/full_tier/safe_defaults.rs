@@ -203,11 +203,12 @@ fn an_import_waits_for_the_space_of_the_trash_and_leaves_the_guests_theirs() {
     weft.mount("vms", &mount);
     let space =
         || rustix::fs::statvfs(&mount).map(|it| [it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize]).unwrap();
-    let [_, total_bytes] = space();
-    fs::write(&source, pattern(1, 0, (total_bytes as usize * 6 / 10).next_multiple_of(1 << 20))).unwrap();
+    let [empty_free_bytes, total_bytes] = space();
+    let image_bytes = (total_bytes * 6 / 10).next_multiple_of(1 << 20);
+    fs::write(&source, pattern(1, 0, image_bytes as usize)).unwrap();
     weft.ok(&format!("image import {} vms/a.raw", source.display()));
     // Until a checkpoint, the last writes also hold reservations of up to two journals, which is a third of this volume.
-    wait_until("the checkpoint", HEAL_PATIENCE, || space()[0] > total_bytes * 35 / 100 && space()[0] < total_bytes / 2);
+    wait_until("the checkpoint", HEAL_PATIENCE, || (space()[0] + image_bytes).abs_diff(empty_free_bytes) < 8 << 20);
     weft.ok("image delete vms/a.raw --yes");
     let mut import = weft.command(&format!("image import {} vms/b.raw", source.display())).spawn().unwrap();
     while import.try_wait().unwrap().is_none() {
