@@ -101,15 +101,23 @@ impl Collector for Metrics {
 }
 
 pub fn text(metrics: Vec<Metric>, format: Format) -> String {
+    let is_counter = |metric: &&Metric| matches!(metric.values.first(), Some((_, Value::Counter(_))));
+    let counters: Vec<&str> = metrics.iter().filter(is_counter).map(|metric| metric.name).collect();
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(metrics)));
     let mut text = String::new();
     // Writing to a String cannot fail.
-    let _ = match format {
-        Format::Prometheus => prometheus_client::encoding::prometheus_text::encode(&mut text, &registry),
-        Format::OpenMetrics => prometheus_client::encoding::text::encode(&mut text, &registry),
+    let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
+    if format == Format::OpenMetrics {
+        return text;
+    }
+    // The older format differs in that it describes a counter under the name of its samples. The library's encoder of that format
+    // writes the bound 1.0 as `le="1"`, which is another series than OpenMetrics has and than users have stored.
+    let line = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+        ["#", keyword, name, rest] if counters.contains(&name) => format!("# {keyword} {name}_total {rest}"),
+        _ => line.to_owned(),
     };
-    text
+    text.split_inclusive('\n').map(line).collect()
 }
 
 #[cfg(test)]
@@ -124,9 +132,9 @@ mod tests {
     #[test]
     fn labels_are_escaped_once_and_each_format_names_a_counter_its_way() {
         let counter = |format| of("a\"b\\c\nd", || Value::Counter(2.0), format);
-        let sample = "m_total{path=\"a\\\"b\\\\c\\nd\"} 2.0\n";
+        let sample = "m_total{path=\"a\\\"b\\\\c\\nd\"} 2.0\n# EOF\n";
         assert_eq!(counter(Format::Prometheus), format!("# HELP m_total Help\n# TYPE m_total counter\n{sample}"));
-        assert_eq!(counter(Format::OpenMetrics), format!("# HELP m Help\n# TYPE m counter\n{sample}# EOF\n"));
+        assert_eq!(counter(Format::OpenMetrics), format!("# HELP m Help\n# TYPE m counter\n{sample}"));
     }
 
     #[test]
@@ -135,6 +143,6 @@ mod tests {
         let text = of("p", histogram, Format::Prometheus);
         let buckets = text.lines().filter(|line| line.starts_with("m_bucket"));
         assert_eq!(buckets.filter_map(|line| line.rsplit(' ').next()).collect::<Vec<_>>(), ["2", "5", "7"]);
-        assert!(text.contains("le=\"+Inf\""), "{text}");
+        assert!(text.contains("le=\"1.0\"") && text.contains("le=\"+Inf\""), "{text}");
     }
 }

@@ -154,7 +154,7 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
         }
     });
     let metrics = monitor.get("/metrics", "");
-    for line in ["weft_up 1.0\n", "weft_healthy 1.0\n", "weft_node_up{node=\"node-2\"} 1.0\n"] {
+    for line in ["weft_up 1.0\n", "weft_healthy 1.0\n", "weft_node_up{node=\"node-2\"} 1.0\n", "# EOF\n"] {
         assert!(metrics.contains(line), "no {line:?} in:\n{metrics}");
     }
 
