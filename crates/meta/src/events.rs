@@ -24,7 +24,7 @@ const TYPED_VERSION: u8 = codec::VERSION + 1;
 
 impl Txn<'_> {
     pub fn record_event(&mut self, node: NodeId, kind: EventKind, what: String) -> Result<(), StateError> {
-        let what = replay::event_text(self, kind, what)?;
+        let what = replay::event_text(self.resulting_feature_level()?, kind, what);
         append(self, node, Some(kind), what)
     }
 }

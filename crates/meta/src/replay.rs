@@ -68,10 +68,10 @@ pub(crate) fn acts_as_protocol_4(view: &dyn View) -> Result<bool, StateError> {
     Ok(!has_begun && !planted(Mutant::NewEffectsAtOnce))
 }
 
-/// The text that an event has in the state: `what` in the words of the cluster's feature level.
-pub(crate) fn event_text(view: &dyn View, kind: EventKind, what: String) -> Result<String, StateError> {
+/// The text that an event has in the state: `what` in the words of that feature level.
+pub(crate) fn event_text(level: FeatureLevel, kind: EventKind, what: String) -> String {
     let (ending, earlier_ending) = match kind {
-        _ if feature_level(view)? >= FeatureLevel::REWORDED_EVENTS => return Ok(what),
+        _ if level >= FeatureLevel::REWORDED_EVENTS => return what,
         EventKind::CaRotationEnded | EventKind::KeyExpired => ("is no longer accepted", "opens nothing any more"),
         EventKind::DiskRefused => ("add it again", "add it anew"),
         EventKind::IdentityRevoked => ("is revoked", "is shut out"),
@@ -80,11 +80,11 @@ pub(crate) fn event_text(view: &dyn View, kind: EventKind, what: String) -> Resu
         EventKind::SessionFencingBegan => ("is being evicted", "is struck off"),
         EventKind::FeatureLevelRaised => {
             let earlier = what.replace("every node supports", "every box knows");
-            return Ok(earlier.replace("can no longer run this cluster", "cannot go on from here"));
+            return earlier.replace("can no longer run this cluster", "cannot go on from here");
         }
-        _ => return Ok(what),
+        _ => return what,
     };
-    Ok(what.strip_suffix(ending).map_or_else(|| what.clone(), |start| format!("{start}{earlier_ending}")))
+    what.strip_suffix(ending).map_or_else(|| what.clone(), |start| format!("{start}{earlier_ending}"))
 }
 
 /// What a new leader commits before it serves, if the metadata are older than [`FeatureLevel::OLDEST_PEER`].

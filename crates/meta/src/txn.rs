@@ -160,6 +160,11 @@ impl<'v> Txn<'v> {
         self.touch_map().map(drop)
     }
 
+    /// The feature level once this transaction has been committed.
+    pub fn resulting_feature_level(&self) -> Result<FeatureLevel, StateError> {
+        self.features.map_or_else(|| crate::features::feature_level(self), Ok)
+    }
+
     pub fn touch_work(&mut self) {
         self.work_touched = true;
     }

@@ -54,6 +54,18 @@ fn events_keep_their_texts_when_they_get_kinds() {
 }
 
 #[test]
+fn the_event_of_a_raise_has_the_words_of_the_new_level() {
+    let mut w = at_level(UNTYPED);
+    for (level, start) in
+        [(FeatureLevel::OLDEST_PEER, "every box knows"), (FeatureLevel::REWORDED_EVENTS, "every node supports")]
+    {
+        raise(&mut w, level);
+        let last = all(&w).into_iter().max_by_key(|typed| typed.event.number).unwrap().event;
+        assert!(last.what.starts_with(start), "{last:?}");
+    }
+}
+
+#[test]
 fn events_are_stored_as_earlier_releases_store_them_until_the_level_has_risen() {
     let mut w = at_level(UNTYPED);
     outage(&mut w);
