@@ -61,15 +61,7 @@ pub fn piece_of(name: &str) -> Option<(&str, usize)> {
 /// A description names its files by URL, but many tools do not escape the names.
 #[must_use]
 pub fn unescaped(reference: &str) -> String {
-    let mut parts = reference.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => bytes.extend([&[byte], &part.as_bytes()[2..]].concat()),
-            None => bytes.extend([b"%", part.as_bytes()].concat()),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(reference).decode_utf8_lossy().into_owned()
 }
 
 impl<'p> Package<'p> {

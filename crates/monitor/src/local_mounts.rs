@@ -56,7 +56,7 @@ pub fn watch(memory: &Arc<Mutex<Memory>>) {
     let mut asking = BTreeMap::<PathBuf, Child>::new();
     loop {
         // Of mounts on top of each other, only the last one can be asked.
-        let mut mounted: BTreeMap<_, _> = mounts::all().into_iter().collect();
+        let mut mounted: BTreeMap<_, _> = mounts::all().into_iter().map(|it| (it.point.clone(), it)).collect();
         mounted.retain(|_, mounted| mounted.is_weft());
         asking.retain(|_, child| runs(child));
         for path in mounted.keys() {

@@ -3,9 +3,8 @@
 //! The data would fill the root file system, unencrypted, and vanish under the next mount. Must not know: what was to be created.
 
 use crate::mutants::{Mutant, planted};
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use weft_files::mount_table::{MountTable, Mounted, unescaped};
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotMounted {
@@ -25,20 +24,17 @@ pub enum NotMounted {
 pub fn check_mounted(path: &Path) -> Result<(), NotMounted> {
     // Listing it first lets an automount happen.
     drop(resolved(path).ancestors().find_map(|at| std::fs::read_dir(at).ok()));
-    let Ok(mounts) = std::fs::read("/proc/self/mounts") else { return Ok(()) };
+    let Ok(mounts) = MountTable::read() else { return Ok(()) };
     check(path, &std::fs::read("/etc/fstab").unwrap_or_default(), &mounts)
 }
 
-fn check(path: &Path, fstab: &[u8], mounts: &[u8]) -> Result<(), NotMounted> {
+fn check(path: &Path, fstab: &[u8], mounts: &MountTable) -> Result<(), NotMounted> {
     let path = resolved(path);
-    let weft = mounts
-        .split(|byte| *byte == b'\n')
-        .filter(|line| line.split(|byte| *byte == b' ').nth(2) == Some(b"fuse.weft"));
-    let holder = mount_points(mounts).filter(|at| path.starts_with(at)).max_by_key(|at| at.components().count());
-    if weft.flat_map(mount_points).any(|at| Some(at) == holder) && !planted(Mutant::StoreOnOwnVolume) {
+    if mounts.holding(&path).is_some_and(Mounted::is_weft) && !planted(Mutant::StoreOnOwnVolume) {
         return Err(NotMounted::OnWeft(path));
     }
-    let mounted: Vec<PathBuf> = mount_points(mounts).filter(|at| path.starts_with(at)).collect();
+    let mounted: Vec<&Path> =
+        mounts.0.iter().filter(|it| !it.is_automount() && path.starts_with(&it.point)).map(|it| &*it.point).collect();
     let is_missing = |at: &PathBuf| path.starts_with(at) && !mounted.iter().any(|other| other.starts_with(at));
     match mount_points(fstab).map(|at| resolved(&at)).filter(|at| at.parent().is_some()).find(is_missing) {
         Some(mount_point) if !planted(Mutant::FormatMountPoint) => Err(NotMounted::Missing { path, mount_point }),
@@ -62,17 +58,6 @@ fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-pub(crate) fn unescaped(mut field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::new();
-    while let Some((first, rest)) = field.split_first() {
-        let octal = rest.get(..3).filter(|_| *first == b'\\');
-        let escaped = octal.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        bytes.push(escaped.unwrap_or(*first));
-        field = if escaped.is_some() { &rest[3..] } else { rest };
-    }
-    OsString::from_vec(bytes).into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,8 +65,11 @@ mod tests {
 
     #[test]
     fn a_path_on_a_weft_volume_is_refused() {
-        let mounts = b"/dev/a / ext4 rw 0 0\nweft:vms /no/vms fuse.weft rw 0 0\n/dev/b /no/vms/local xfs rw 0 0\n";
-        let is_refused = |path: &str| check(Path::new(path), b"", mounts).is_err();
+        let mounts = MountTable::parse(
+            b"1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:44 / /no/vms rw - fuse.weft weft:vms rw\n\
+            3 2 8:2 / /no/vms/local rw - xfs /dev/b rw\n",
+        );
+        let is_refused = |path: &str| check(Path::new(path), b"", &mounts).is_err();
         assert_eq!(
             ["/no/vms", "/no/vms/disk", "/no/vms2", "/no/vms/local/disk"].map(is_refused),
             [true, true, false, false]
@@ -94,8 +82,10 @@ mod tests {
     fn only_a_path_below_a_missing_mount_is_refused() {
         let fstab = b"# /dev/x /no/old ext4\nUUID=1 / ext4 rw\n/dev/y none swap sw\n/dev/mapper/a\t/no/disk\\0401/ xfs nofail\n\
             /dev/mapper/b /no/b ext4 noauto\n/dev/c /no/c ext4 x-systemd.automount\n";
-        let mounts = b"/dev/mapper/b /no/b ext4 rw 0 0\nsystemd-1 /no/c autofs rw 0 0\n";
-        let is_refused = |path: &str| check(Path::new(path), fstab, mounts).is_err();
+        let mounts = MountTable::parse(
+            b"1 0 8:1 / /no/b rw - ext4 /dev/mapper/b rw\n2 0 0:9 / /no/c rw - autofs systemd-1 rw\n",
+        );
+        let is_refused = |path: &str| check(Path::new(path), fstab, &mounts).is_err();
         assert_eq!(["/no/disk 1", "/no/disk 1/weft", "/no/c"].map(is_refused), [true; 3]);
         assert_eq!(["/no/disk 10", "/no/b/weft", "/no/old", "/no"].map(is_refused), [false; 4]);
         plant(Some(Mutant::FormatMountPoint));

@@ -37,7 +37,7 @@ enum Pool {
 fn pool_of(path: &Path) -> Option<Pool> {
     let path = resolved(path);
     let existing = path.ancestors().find(|at| at.exists())?;
-    if let Some(mount) = volatile::mount_of(existing).filter(|mount| mount.kind == "btrfs") {
+    if let Some(mount) = volatile::mount_of(existing).filter(|mount| mount.filesystem == "btrfs") {
         return Some(Pool::Btrfs(mount.source));
     }
     Some(Pool::Device { number: existing.metadata().ok()?.dev(), blocks: rustix::fs::statvfs(existing).ok()?.f_blocks })

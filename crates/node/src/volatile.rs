@@ -4,7 +4,7 @@
 //! of a virtual machine, counts as durable. Must not know: what health makes of the counters.
 
 use crate::devices::{self, BlockDevice};
-use crate::mount_points::{resolved, unescaped};
+use crate::mount_points::resolved;
 use crate::mutants::{Mutant, planted};
 use crate::place::Place;
 use std::fs;
@@ -12,6 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use weft_files::mount_table::{MountTable, Mounted, unescaped};
 use weft_types::DiskId;
 
 /// With `1`, storage in memory is neither refused nor reported.
@@ -71,7 +72,7 @@ enum Hazard {
 /// The kind of mount that holds the path, if fsync does not make data durable there. The path need not exist yet.
 fn unsynced(path: &Path) -> Option<&'static str> {
     let mount = mount_of(resolved(path).ancestors().find(|at| at.exists())?)?;
-    unsynced_kind(&mount.kind, &mount.options)
+    unsynced_kind(&mount.filesystem, &mount.options)
 }
 
 fn unsynced_kind(file_system: &str, options: &str) -> Option<&'static str> {
@@ -199,24 +200,9 @@ fn under_backing_file(file: &str, layers: u8) -> Option<String> {
     }
 }
 
-pub(crate) struct Mount {
-    pub source: String,
-    pub kind: String,
-    options: String,
-}
-
 /// The file system that holds a path.
-pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
-    let (path, table) = (path.canonicalize().ok()?, fs::read("/proc/self/mounts").ok()?);
-    let table = String::from_utf8_lossy(&table);
-    let mounts = table.lines().filter_map(|line| {
-        let [source, point, kind, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-        let point = unescaped(point.as_bytes());
-        path.starts_with(&point).then(|| (point.components().count(), source, kind, options))
-    });
-    // Of several at one mount point it takes the last, which is on top.
-    let (_, source, kind, options) = mounts.max_by_key(|(depth, ..)| *depth)?;
-    Some(Mount { source: source.to_owned(), kind: kind.to_owned(), options: options.to_owned() })
+pub(crate) fn mount_of(path: &Path) -> Option<Mounted> {
+    MountTable::read().ok()?.holding(&path.canonicalize().ok()?).cloned()
 }
 
 #[cfg(test)]

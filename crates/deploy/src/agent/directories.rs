@@ -30,10 +30,9 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
     let entry = entry(path)?;
     let existing = path.ancestors().find(|at| at.is_dir()).unwrap_or(Path::new("/"));
     let resolved: PathBuf = existing.canonicalize()?.join(path.strip_prefix(existing).unwrap_or(path)).iter().collect();
-    let above = mounts::all().into_iter().filter(|(at, _)| resolved.starts_with(at));
-    let (mount_point, filesystem, source) = above
-        .max_by_key(|(at, _)| at.as_os_str().len())
-        .map_or_else(Default::default, |(at, mounted)| (at, mounted.filesystem, mounted.source));
+    let holder = mounts::MountTable::read().unwrap_or_default().holding(&resolved).cloned();
+    let (mount_point, filesystem, source) =
+        holder.map_or_else(Default::default, |it| (it.point, it.filesystem, it.source));
     let space = rustix::fs::statvfs(existing)?;
     let sync = (measures_sync && entry != Entry::BlockDevice).then(|| median_sync(existing));
     Ok(Directory {

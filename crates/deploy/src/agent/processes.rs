@@ -5,6 +5,7 @@ use crate::facts::{ProcessKind, Running};
 use std::fs;
 use std::path::{Path, PathBuf};
 use weft_command::mounts;
+use weft_command::mounts::Mounted;
 
 /// The words of a file such as `/proc/PID/cmdline`.
 pub(super) fn words(file: &Path) -> Vec<String> {
@@ -24,13 +25,14 @@ pub(super) fn running() -> Vec<Running> {
         .map(|pid| (pid, words(Path::new(&format!("/proc/{pid}/cmdline")))))
         .collect();
     let daemons = ours.iter().filter_map(|(pid, words)| describe(*pid, kind_of(words)?));
-    let mounts = mounts::all().into_iter().filter(|(_, mounted)| mounted.is_weft()).filter_map(|(mount_point, _)| {
-        let serving = weft_fuse::served_by(&mount_point).and_then(|pid| i32::try_from(pid).ok());
-        let names_it = |words: &[String]| words.iter().any(|word| Path::new(word) == mount_point);
-        let named = || ours.iter().find(|(_, words)| subcommand(words).next() == Some("mount") && names_it(words));
-        let pid = serving.or_else(|| named().map(|(pid, _)| *pid))?;
-        describe(pid, ProcessKind::Mount { can_hand_over: serving.is_some(), mount_point })
-    });
+    let mounts =
+        mounts::all().into_iter().filter(Mounted::is_weft).filter_map(|Mounted { point: mount_point, .. }| {
+            let serving = weft_fuse::served_by(&mount_point).and_then(|pid| i32::try_from(pid).ok());
+            let names_it = |words: &[String]| words.iter().any(|word| Path::new(word) == mount_point);
+            let named = || ours.iter().find(|(_, words)| subcommand(words).next() == Some("mount") && names_it(words));
+            let pid = serving.or_else(|| named().map(|(pid, _)| *pid))?;
+            describe(pid, ProcessKind::Mount { can_hand_over: serving.is_some(), mount_point })
+        });
     let mut all: Vec<Running> = daemons.chain(mounts).collect();
     all.sort_by(|one, other| one.kind.cmp(&other.kind));
     all

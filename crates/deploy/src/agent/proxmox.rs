@@ -35,18 +35,18 @@ fn weft_mounts() -> Vec<ProxmoxMount> {
         let open = process.open_files().unwrap_or_default();
         files.extend(open.iter().filter_map(|file| Some((process.vm, fs::read_link(&file.link).ok()?))));
     }
-    let describe = |(mount_point, mounted): (std::path::PathBuf, mounts::Mounted)| {
+    let describe = |mounts::Mounted { point: mount_point, source, .. }| {
         // A mount of a release before 0.3 has no status.
         let status = statuses.iter().find(|status| status.mount_point == mount_point && status.has_process());
         let vms: BTreeSet<_> =
             files.iter().filter(|(_, file)| file.starts_with(&mount_point)).map(|(vm, _)| *vm).collect();
         ProxmoxMount {
-            volume: mounted.source.trim_start_matches("weft:").to_owned(),
+            volume: source.trim_start_matches("weft:").to_owned(),
             has_guest_locks: status.is_some_and(|status| status.has_guest_locks),
             is_fenced: status.is_some_and(|status| status.is_fenced),
             vms: vms.into_iter().collect(),
             mount_point,
         }
     };
-    mounts::all().into_iter().filter(|(_, mounted)| mounted.is_weft()).map(describe).collect()
+    mounts::all().into_iter().filter(mounts::Mounted::is_weft).map(describe).collect()
 }

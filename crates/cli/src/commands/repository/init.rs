@@ -267,9 +267,7 @@ fn read_text(path: &Path) -> Outcome<String> {
         std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
     };
     read.map_err(|error| Failure::input(format!("could not read {}: {error}", path.display())))?;
-    let text = weft_command::text::decode(&bytes)
-        .ok()
-        .filter(|text| !text.contains('\0') && (bytes.len() as u64) < MAX_FILE_BYTES);
+    let text = weft_command::text::decode(&bytes).ok().filter(|_| (bytes.len() as u64) < MAX_FILE_BYTES);
     let text = text
         .ok_or_else(|| Failure::input(format!("{} is no small text file in UTF-8: save it as one", path.display())))?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))

@@ -9,11 +9,9 @@ use weft_volume::Volume;
 /// A mount of another cluster is a good place. So it asks this cluster whether it has the very same directory.
 pub async fn refuse(sessions: &Sessions, location: &Location) -> Outcome {
     let Location::Directory(path) = location else { return Ok(()) };
-    let (Ok(path), all) = (path.canonicalize(), mounts::all()) else { return Ok(()) };
-    let above =
-        all.iter().filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.components().count());
-    let Some((point, mounted)) = above.filter(|(_, mounted)| mounted.is_weft()) else { return Ok(()) };
-    let (Ok(seen), Ok(within)) = (path.metadata(), path.strip_prefix(point)) else { return Ok(()) };
+    let (Ok(path), Ok(table)) = (path.canonicalize(), mounts::MountTable::read()) else { return Ok(()) };
+    let Some(mounted) = table.holding(&path).filter(|mounted| mounted.is_weft()) else { return Ok(()) };
+    let (Ok(seen), Ok(within)) = (path.metadata(), path.strip_prefix(&mounted.point)) else { return Ok(()) };
     let is_same = async |volume: &Volume| {
         let found = volume.attributes(within).await;
         Ok(found.is_ok_and(|found| {
