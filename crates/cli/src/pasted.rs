@@ -129,9 +129,7 @@ impl<'c> Position<'c> {
     fn flag(&self, text: &str) -> Option<&'c Arg> {
         let global = self.commands.iter().flat_map(|command| command.get_arguments()).filter(|it| it.is_global_set());
         self.command().get_arguments().chain(global).find(|argument| match text.strip_prefix("--") {
-            Some(long) => {
-                argument.get_long() == Some(long) || argument.get_all_aliases().is_some_and(|all| all.contains(&long))
-            }
+            Some(long) => argument.get_long() == Some(long),
             None => argument.get_short().is_some_and(|short| text == format!("-{short}")),
         })
     }
@@ -185,7 +183,7 @@ mod tests {
             ("disk|drain|3FA85F64\r", "disk|drain|3fa85f64"),
             ("token|revoke|00FF00FF00FF00FF", "token|revoke|00ff00ff00ff00ff"),
             ("node|maintenance|ON|Node-1 ", "node|maintenance|on|Node-1"),
-            ("node|set|a|--domain|rack 1\r", "node|set|a|--domain|rack 1"),
+            ("node|set|a|--failure-domain|rack 1\r", "node|set|a|--failure-domain|rack 1"),
             ("schedule|set|vms/|--every|1h|--keep|24h, 7d", "schedule|set|vms|--every|1h|--keep|24h,7d"),
             ("snapshot|export|vms|a|-\r", "snapshot|export|vms|a|-"),
             ("volume|info|--|vms/", "volume|info|--|vms"),

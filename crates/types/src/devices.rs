@@ -25,7 +25,7 @@ impl FromStr for DeviceClass {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim().to_ascii_lowercase().as_str() {
-            "ssd" | "nvme" | "flash" => Ok(Self::Ssd),
+            "ssd" => Ok(Self::Ssd),
             "hdd" => Ok(Self::Hdd),
             _ => Err(format!("`{}` is not a device class: type ssd or hdd", text.escape_debug())),
         }
@@ -170,7 +170,7 @@ mod tests {
     fn classes_are_read_as_people_type_them_and_shown_in_a_form_that_is_read_again() {
         let read = |text: &str| text.parse::<ClassChoice>().map(|choice| (choice.rule, choice.replicas));
         assert_eq!(read(" SSD"), Ok((ClassRule::Only(DeviceClass::Ssd), None)));
-        assert_eq!(read("hdd, nvme, hdd"), Ok((ClassRule::Mixed { ssd_replicas: 1 }, Some(3))));
+        assert_eq!(read("hdd, SSD, hdd"), Ok((ClassRule::Mixed { ssd_replicas: 1 }, Some(3))));
         assert_eq!(read("hdd,hdd"), Ok((ClassRule::Only(DeviceClass::Hdd), Some(2))));
         for wrong in ["", "ssd,", "tape", "any,ssd", &"ssd,".repeat(300)] {
             assert!(read(wrong).unwrap_err().contains("ssd,hdd,hdd"), "{wrong}");

@@ -30,7 +30,6 @@ pub struct SetArguments {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Label {
-    #[value(alias = "nvme")]
     Ssd,
     Hdd,
     /// What the kernel reports

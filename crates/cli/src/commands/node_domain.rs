@@ -12,7 +12,7 @@ pub struct SetArguments {
     /// Name or number of the node
     node: String,
     /// Failure domain of the node, outermost first, for example rack-2/chassis-7. An empty value removes it
-    #[arg(long, alias = "domain", value_name = "DOMAIN")]
+    #[arg(long, value_name = "DOMAIN")]
     failure_domain: String,
 }
 
