@@ -11,6 +11,7 @@ use std::time::Instant;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::gateways::{make_image, shell};
 use weft_tests::host::{Host, filter};
+use weft_tests::isolation::Isolation;
 use weft_tests::program::{children, end};
 use weft_tests::snapshots::Typist;
 
@@ -152,7 +153,13 @@ fn metrics_count_the_requests_of_nodes_and_mounts() {
 /// A quiet guest on one mount, and a greedy one on the other.
 #[test]
 fn metrics_show_a_guest_that_is_held_back() {
-    let cluster = Cluster::start();
+    // On a shared file system, the end of another test frees more space than the last step takes.
+    let isolation = Isolation::enter();
+    let files = isolation.files().display();
+    shell(&format!(
+        "cd {files} && mkdir own && truncate -s 16G own.img && mkfs.ext4 -q own.img && mount -o loop own.img own"
+    ));
+    let cluster = Cluster::start_in(isolation, "own/data");
     let other = Host::another(&cluster, "other");
     ["a.raw", "b.raw"].into_iter().for_each(|name| make_image(&cluster, name, 64 << 20));
     let mut watch = Watch::start(&cluster, Subject::Overload, &[]);
