@@ -95,7 +95,8 @@ fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
     mount_xfs(files, "third", 1024);
     shell(files, "mkdir third/d");
     let _ = run(nodes.weft(&["disk", "add", "box3"]).arg(files.join("third/d")));
-    wait_until("the rebuild to end on the new disk", HEAL_PATIENCE, || {
+    // The leader's wait of a minute begins again whenever the old disk regains enough space for the resync to copy a little more.
+    wait_until("the rebuild to end on the new disk", 2 * HEAL_PATIENCE, || {
         let health = nodes.health();
         health.contains("/second/d) of box3 failed") && !health.contains(STOPPED) && !health.contains("have fewer than")
     });
