@@ -3,7 +3,7 @@
 use std::path::Path;
 use weft_client::Identity;
 use weft_command::{Failure, Outcome, While};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_node::config::NodeConfig;
 use weft_node::identity::{IdentityError, NodeIdentity};
 use weft_node::layout::NodeLayout;
@@ -61,7 +61,7 @@ pub fn configure(directory: &Path, config: &NodeConfig) -> Outcome {
             .map_err(|error| Failure::input(format!("{error}; nothing was changed")))?;
     }
     let text = toml::to_string(config).doing(format!("write {}", file.display()))?;
-    weft_files::make_directory(directory, Readers::Everybody)
-        .and_then(|()| weft_files::replace(&file, text.as_bytes(), Readers::Everybody))
+    weft_local::files::make_directory(directory, Readers::Everybody)
+        .and_then(|()| weft_local::files::replace(&file, text.as_bytes(), Readers::Everybody))
         .map_err(|e| Failure::input(format!("could not write {}: {e}", file.display())))
 }

@@ -13,14 +13,14 @@ use weft_image::HEAD_BYTES;
 pub fn check(path: &Path, what: &str, is_earlier: impl Fn(&[u8]) -> bool) -> Outcome {
     weft_image::check_regular_target(path)?;
     let mut draft = path.as_os_str().to_owned();
-    draft.push(weft_files::NEW_SUFFIX);
+    draft.push(weft_local::files::NEW_SUFFIX);
     for (path, is_draft) in [(path, false), (&PathBuf::from(draft), true)] {
         let mut head = Vec::new();
         let Ok(found) = path.symlink_metadata() else { continue };
         let is_read =
             found.is_file() && File::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head)).is_ok();
         // `mktemp` makes an empty file, and a power loss leaves a draft of zeros. But a disk image can begin with zeros too.
-        let is_unused = head.is_empty() || (is_draft && weft_files::is_blank(&head));
+        let is_unused = head.is_empty() || (is_draft && weft_local::files::is_blank(&head));
         if !is_read || !(is_unused || is_earlier(&head)) {
             return Err(Failure::input(format!(
                 "{} exists and is no earlier {what}: name another file, or remove that one",

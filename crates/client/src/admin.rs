@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::limits::HOLDER_VERDICT_WAIT;

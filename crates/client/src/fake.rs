@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_meta::command::NewNode;
 use weft_meta::locks::{self, LockWaitState};
 use weft_meta::records::SizeRecovery;

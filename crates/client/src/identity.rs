@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_transport::Credentials;
 use weft_types::ClusterId;
 
@@ -72,7 +72,7 @@ impl Identity {
             let path = path.to_path_buf();
             move |source| IdentityError::Write { path, source }
         };
-        weft_files::make_directory(directory, Readers::OwnerOnly).map_err(failed(directory))?;
+        weft_local::files::make_directory(directory, Readers::OwnerOnly).map_err(failed(directory))?;
         let path = directory.join(CREDENTIALS_FILE);
         self.credentials
             .save(&path)
@@ -85,7 +85,8 @@ impl Identity {
         let file = ClusterFile { cluster: self.cluster.to_string(), control_addresses: self.control_addresses.clone() };
         let text = serde_json::to_vec_pretty(&file)
             .map_err(|error| IdentityError::Malformed { path: path.clone(), why: error.to_string() })?;
-        weft_files::replace(&path, &text, Readers::Everybody).map_err(|source| IdentityError::Write { path, source })
+        weft_local::files::replace(&path, &text, Readers::Everybody)
+            .map_err(|source| IdentityError::Write { path, source })
     }
 
     /// Takes note of where the cluster's nodes are now, in the directory as well. Whoever made the cluster was told of its

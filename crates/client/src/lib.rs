@@ -81,7 +81,7 @@ pub use shell::session::{Kernel, NumbersLeft};
 pub use space::{VolumeRoom, VolumeSpace};
 pub use statistics::Statistics;
 pub use succession::{SessionName, Successor};
-pub use weft_clock::boot_time;
+pub use weft_local::clock::boot_time;
 pub use weft_transport::spawn_local;
 
 /// An open file of a mounted volume.

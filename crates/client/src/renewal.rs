@@ -74,7 +74,7 @@ impl Renewal {
     /// Makes another key when the cluster says that this one is old.
     pub async fn renew_in_time(&self, control: &Control) {
         let is_young =
-            |written: SystemTime| written.elapsed().is_ok_and(|age| age < weft_clock::key_hour() * YOUNG_HOURS);
+            |written: SystemTime| written.elapsed().is_ok_and(|age| age < weft_local::clock::key_hour() * YOUNG_HOURS);
         if self.written.get().is_some_and(is_young) {
             return;
         }

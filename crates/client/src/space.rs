@@ -5,7 +5,7 @@ use crate::files::unexpected;
 use crate::session::Session;
 use serde::Serialize;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{NamespaceReply, Query};

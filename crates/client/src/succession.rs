@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::access::Access;
 use weft_types::{ErrorKind, MapVersion, RequestNumber, SessionId, SessionKind, VolumeId};

@@ -3,7 +3,7 @@
 use rustix::mount::UnmountFlags;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
-pub use weft_files::mount_table::{MountTable, Mounted};
+pub use weft_local::mount_table::{MountTable, Mounted};
 
 /// Stands before the name of the volume in the source of a mount.
 pub const SOURCE_PREFIX: &str = "weft:";

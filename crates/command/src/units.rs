@@ -1,7 +1,7 @@
 //! Sizes and times as people write and read them. Binary units only, named as such.
 
 use std::time::Duration;
-pub use weft_input::size::{bytes as parse_bytes, disk_bytes as parse_disk_bytes, mebibytes as parse_mebibytes};
+pub use weft_local::size::{bytes as parse_bytes, disk_bytes as parse_disk_bytes, mebibytes as parse_mebibytes};
 
 const UNITS: [(&str, u64); 5] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 

@@ -62,7 +62,7 @@ pub fn remake(layout: &Layout) -> Option<State> {
     let config = |number| fs::read_to_string(NodeLayout::new(&layout.node(number).directory).config_file()).ok();
     let memory_mib = (1..=nodes)
         .filter_map(config)
-        .filter(|text| !weft_files::is_blank(text.as_bytes()))
+        .filter(|text| !weft_local::files::is_blank(text.as_bytes()))
         .find_map(|text| NodeConfig::parse(&text).ok())
         .map_or_else(crate::state::default_memory_mib, |config| config.memory_mib);
     Some(State::new(layout, nodes, memory_mib))

@@ -9,7 +9,7 @@ use weft_admin::node_directory::{self, Membership};
 use weft_admin::{Admin, identity};
 use weft_command::process::{self, ProcessName};
 use weft_command::{Failure, Outcome, While, mounts};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_node::config::NodeConfig;
 use weft_node::layout::NodeLayout;
 use weft_node::place::Place;
@@ -117,7 +117,7 @@ fn configure(node: &Node, sizes: Sizes) -> Outcome {
 /// Earlier versions wrote `node.toml` without a sync, so that a power cut could empty it. Everything in it is known.
 fn restore_configuration(node: &Node, memory_mib: u32, progress: Progress) -> Outcome {
     let file = NodeLayout::new(&node.directory).config_file();
-    if fs::read(&file).is_ok_and(|contents| !weft_files::is_blank(&contents)) {
+    if fs::read(&file).is_ok_and(|contents| !weft_local::files::is_blank(&contents)) {
         return Ok(());
     }
     let journal_bytes = weft_node::disk_size::journal_bytes(&node.disk)
@@ -261,7 +261,8 @@ pub fn volume(admin: &Admin, name: &str, nodes: usize) -> Outcome<u8> {
 /// When the process ends or does not mount in time.
 pub fn mount(layout: &Layout, admin: &Admin, mount: &Mount, volume: &str) -> Outcome {
     let directory = layout.client(mount.client);
-    weft_files::make_directory(&directory, Readers::Everybody).doing(format!("create {}", directory.display()))?;
+    weft_local::files::make_directory(&directory, Readers::Everybody)
+        .doing(format!("create {}", directory.display()))?;
     if !identity::has_identity(&directory) {
         let token = admin.create_token(TokenRole::Client, &format!("client-{}", mount.client), TOKEN_VALID)?;
         identity::join_as_client(&token.text, &directory, Some(mount.address.into()))?;

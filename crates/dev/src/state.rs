@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use weft_command::process::ProcessName;
 use weft_command::{Failure, Outcome, While};
-use weft_files::Readers;
+use weft_local::files::Readers;
 
 /// Subdirectory with the administrator's identity.
 pub const ADMIN_DIRECTORY: &str = "admin";
@@ -193,7 +193,7 @@ impl Layout {
     fn read(&self) -> Outcome<Option<Vec<u8>>> {
         let path = self.state_file();
         match fs::read(&path) {
-            Ok(text) => Ok(Some(text).filter(|text| !weft_files::is_blank(text))),
+            Ok(text) => Ok(Some(text).filter(|text| !weft_local::files::is_blank(text))),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).doing(format!("read {}", path.display())),
         }
@@ -250,7 +250,8 @@ impl Layout {
         state.place = DirectoryId::of(&self.root);
         let path = self.state_file();
         let text = serde_json::to_string_pretty(&state).doing("write JSON")?;
-        weft_files::replace(&path, text.as_bytes(), Readers::Everybody).doing(format!("replace {}", path.display()))
+        weft_local::files::replace(&path, text.as_bytes(), Readers::Everybody)
+            .doing(format!("replace {}", path.display()))
     }
 }
 

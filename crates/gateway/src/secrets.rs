@@ -76,7 +76,7 @@ struct ChapFile {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    weft_input::text::read(path)
+    weft_local::text::read(path)
         .map_err(|error| format!("could not read {}: {error}; GATEWAYS.md says what it has to hold", path.display()))
 }
 

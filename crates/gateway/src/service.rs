@@ -93,7 +93,7 @@ impl Network {
         };
         let (address, prefix) =
             text.trim().split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
-        let address = weft_input::address::literal(address.trim()).ok_or_else(wrong)?.to_canonical();
+        let address = weft_local::address::literal(address.trim()).ok_or_else(wrong)?.to_canonical();
         let prefix =
             prefix.map(|prefix| prefix.parse().ok().or_else(|| ipnet::ip_mask_to_prefix(prefix.parse().ok()?).ok()));
         let network =

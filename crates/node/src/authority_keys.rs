@@ -8,7 +8,7 @@ use crate::layout::NodeLayout;
 use crate::place::Place;
 use std::path::Path;
 use std::{fs, io};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_meta::authority::Signer;
 use weft_meta::recovery::Step;
 use weft_transport::Credentials;
@@ -23,7 +23,7 @@ pub(crate) const SEALED_FILE: &str = "authority-keys.sealed";
 pub(crate) fn save(layout: &NodeLayout, signers: &[Signer]) -> io::Result<Vec<u8>> {
     let (path, plain) = (layout.identity().join(PLAIN_FILE), encode(&signers).map_err(io::Error::other)?);
     if fs::read(&path).ok().as_ref() != Some(&plain) {
-        weft_files::replace(&path, &plain, Readers::OwnerOnly)?;
+        weft_local::files::replace(&path, &plain, Readers::OwnerOnly)?;
     }
     let credentials = Credentials::load(&credentials_file(layout)).map_err(io::Error::other)?;
     credentials.seal(&plain).ok_or_else(|| io::Error::other("the keys could not be sealed"))

@@ -130,7 +130,7 @@ impl NodeConfig {
     /// # Errors
     /// When the file cannot be read, has an unknown key, or a value is out of bounds.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = match weft_input::text::read(path) {
+        let text = match weft_local::text::read(path) {
             Ok(text) => text,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(e) if e.kind() == std::io::ErrorKind::InvalidData => {

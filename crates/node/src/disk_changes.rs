@@ -15,7 +15,7 @@ use crate::setup::store_config;
 use std::io;
 use std::path::{Path, PathBuf};
 use toml_edit::{Array, DocumentMut, TomlError, Value};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_types::{ClusterId, DiskId, NodeId};
 
 const DISKS: &str = "disks";
@@ -82,7 +82,7 @@ impl DiskChanges {
         let mut configuration = self.read()?;
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
         let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
-        weft_files::make_directory(path, Readers::Everybody).map_err(at)?;
+        weft_local::files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
         if crate::setup::is_empty(path).map_err(at)? {
             format_disk_with(path, journal.and_then(Path::to_str), self.cluster, self.node, &config)?;
@@ -164,7 +164,7 @@ impl DiskChanges {
 
     fn read(&self) -> Result<DocumentMut, DiskChangeError> {
         let path = &self.place.config_file;
-        let text = match weft_input::text::read(path) {
+        let text = match weft_local::text::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(source) => return Err(DiskChangeError::Io { path: path.clone(), source }),
@@ -190,7 +190,7 @@ impl DiskChanges {
     fn write(&self, configuration: &mut DocumentMut, disks: Array) -> Result<(), DiskChangeError> {
         configuration[DISKS] = toml_edit::value(disks);
         let path = &self.place.config_file;
-        weft_files::replace(path, configuration.to_string().as_bytes(), Readers::Everybody)
+        weft_local::files::replace(path, configuration.to_string().as_bytes(), Readers::Everybody)
             .map_err(|source| DiskChangeError::Io { path: path.clone(), source })
     }
 }

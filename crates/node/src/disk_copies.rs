@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_meta::authority::without_private_key;
 use weft_meta::recovery::{self, saved_map};
 use weft_meta::{MemoryView, read};
@@ -28,7 +28,7 @@ const MAP_MAGIC: &[u8] = b"WEFTMAP1";
 
 fn replace(disk: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     fs::metadata(disk.join(SUPERBLOCK_FILE))?;
-    weft_files::replace_with(&disk.join(name), Readers::OwnerOnly, write)
+    weft_local::files::replace_with(&disk.join(name), Readers::OwnerOnly, write)
 }
 
 pub(crate) fn write_map(disk: &Path, map: &SavedMap) -> io::Result<()> {
@@ -85,7 +85,7 @@ pub(crate) fn remove_keys_from_copies(disk: &Path) -> io::Result<()> {
     for (path, old) in copies_on(disk).filter_map(|path| File::open(&path).ok().map(|file| (path, file))) {
         if weft_raft::saved_has(&old, |key, value| without_private_key(key, value).is_some()) == Ok(true) {
             let written = old.metadata()?.modified()?;
-            weft_files::replace_with(&path, Readers::OwnerOnly, |new| {
+            weft_local::files::replace_with(&path, Readers::OwnerOnly, |new| {
                 copy_without_keys(&old, new).and_then(|()| new.set_modified(written))
             })?;
         }
@@ -96,7 +96,7 @@ pub(crate) fn remove_keys_from_copies(disk: &Path) -> io::Result<()> {
 /// Removes all that this module has put on a disk. The copies name every file of the cluster.
 pub(crate) fn remove_all(disk: &Path) -> io::Result<()> {
     let present = copies_on(disk).chain([MAP_FILE, crate::authority_keys::SEALED_FILE].map(|name| disk.join(name)));
-    present.filter(|path| path.exists()).try_for_each(|path| weft_files::remove(&path).map(drop))
+    present.filter(|path| path.exists()).try_for_each(|path| weft_local::files::remove(&path).map(drop))
 }
 
 /// With `only_encrypted`, a plain disk gets no copies and loses those that it has: they hold file names. Whether this is one.

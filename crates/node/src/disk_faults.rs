@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_types::{BootTime, DiskId};
 
 /// One or two may be chance, and a restart costs the node's other disks only seconds.

@@ -10,7 +10,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_transport::Credentials;
 use weft_types::{ClusterId, Incarnation, NodeId};
 
@@ -99,7 +99,7 @@ impl NodeIdentity {
         };
         let path = layout.identity().join(NODE_FILE);
         let text = serde_json::to_vec_pretty(&file).map_err(|error| at(&path)(error.into()))?;
-        weft_files::replace(&path, &text, Readers::Everybody).map_err(at(&path))
+        weft_local::files::replace(&path, &text, Readers::Everybody).map_err(at(&path))
     }
 }
 
@@ -161,9 +161,9 @@ pub fn has_only_begun(layout: &NodeLayout) -> bool {
 /// When it cannot be made durable.
 pub fn begin_setup(layout: &NodeLayout, what: &str) -> Result<(), IdentityError> {
     let directory = layout.identity();
-    weft_files::make_directory(&directory, Readers::OwnerOnly).map_err(at(&directory))?;
+    weft_local::files::make_directory(&directory, Readers::OwnerOnly).map_err(at(&directory))?;
     let path = unfinished_file(layout);
-    weft_files::replace(&path, what.as_bytes(), Readers::Everybody).map_err(at(&path))
+    weft_local::files::replace(&path, what.as_bytes(), Readers::Everybody).map_err(at(&path))
 }
 
 /// The setup is complete, or nothing of it was begun that would have to be removed.
@@ -172,7 +172,7 @@ pub fn begin_setup(layout: &NodeLayout, what: &str) -> Result<(), IdentityError>
 /// When it cannot be made durable.
 pub fn end_setup(layout: &NodeLayout) -> Result<(), IdentityError> {
     let path = unfinished_file(layout);
-    weft_files::remove(&path).map_err(at(&path))
+    weft_local::files::remove(&path).map_err(at(&path))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use crate::mutants::{Mutant, planted};
 use std::path::{Path, PathBuf};
-use weft_files::mount_table::{MountTable, Mounted, unescaped};
+use weft_local::mount_table::{MountTable, Mounted, unescaped};
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotMounted {

@@ -44,7 +44,7 @@ impl Place {
 /// An empty file means the defaults, with which a member that stood elsewhere would come up as a stranger.
 fn check_not_lost(layout: &NodeLayout) -> Result<(), ConfigError> {
     let path = layout.config_file();
-    let is_blank = std::fs::read(&path).is_ok_and(|contents| weft_files::is_blank(&contents));
+    let is_blank = std::fs::read(&path).is_ok_and(|contents| weft_local::files::is_blank(&contents));
     let Ok(identity) = NodeIdentity::load(layout) else { return Ok(()) };
     if !is_blank || identity.control_addresses.contains(&NodeConfig::default().control_address()) {
         return Ok(());

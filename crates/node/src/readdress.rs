@@ -9,7 +9,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use toml_edit::DocumentMut;
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_raft::{OpenError, check_store};
 use weft_store::StoreError;
 
@@ -51,7 +51,7 @@ pub fn readdress(place: &Place, listen: Option<IpAddr>, moved: &[SocketAddr]) ->
 
 /// Comments and other settings stay.
 fn set_listen(place: &Place, listen: IpAddr) -> io::Result<()> {
-    let text = match weft_input::text::read(&place.config_file) {
+    let text = match weft_local::text::read(&place.config_file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         text => text?,
     };
@@ -61,5 +61,5 @@ fn set_listen(place: &Place, listen: IpAddr) -> io::Result<()> {
         *value.decor_mut() = former.decor().clone();
     }
     configuration["listen"] = toml_edit::Item::Value(value);
-    weft_files::replace(&place.config_file, configuration.to_string().as_bytes(), Readers::Everybody)
+    weft_local::files::replace(&place.config_file, configuration.to_string().as_bytes(), Readers::Everybody)
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_types::NodeId;
 
 const FILE: &str = "replication-peers.json";
@@ -32,5 +32,5 @@ pub(crate) fn load(layout: &NodeLayout) -> ReplicationPeers {
 /// Blocks until the file is durable.
 pub(crate) fn save(layout: &NodeLayout, peers: &ReplicationPeers) -> io::Result<()> {
     let peers: Vec<(&NodeId, &PeerPorts)> = peers.iter().collect();
-    weft_files::replace(&layout.directory().join(FILE), &serde_json::to_vec_pretty(&peers)?, Readers::Everybody)
+    weft_local::files::replace(&layout.directory().join(FILE), &serde_json::to_vec_pretty(&peers)?, Readers::Everybody)
 }

@@ -128,7 +128,7 @@ pub fn initialise(
 pub fn join(place: &Place, token: &str) -> Result<NodeIdentity, SetupError> {
     check_empty(place)?;
     let token: Token = token.parse()?;
-    weft_input::address::check_family(place.config.listen, &token.addresses)
+    weft_local::address::check_family(place.config.listen, &token.addresses)
         .map_err(|why| SetupError::OtherFamily { why, file: place.config_file.clone() })?;
     identity::begin_setup(&place.layout, "a join")?;
     let who = JoinAs {
@@ -174,7 +174,7 @@ pub fn check_store_lost(place: &Place) -> Result<(), SetupError> {
 fn set_outdated_store_aside(place: &Place) -> Result<(), SetupError> {
     for mark in place.disks().map(|disk| disk.join(MARK_FILE)) {
         // Without the mark the disk proves nothing, and its replicas are compared. One that cannot be written does not open.
-        if let Err(error) = weft_files::remove(&mark) {
+        if let Err(error) = weft_local::files::remove(&mark) {
             tracing::debug!(%error, path = %mark.display(), "the mark of the last run stays");
         }
     }
@@ -361,7 +361,7 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {
 
 /// Disks and store sync what is in them; that they are there at all is synced here.
 fn make_directory(path: &Path) -> Result<(), SetupError> {
-    weft_files::make_directory(path, weft_files::Readers::Everybody).map_err(io_at(path))
+    weft_local::files::make_directory(path, weft_local::files::Readers::Everybody).map_err(io_at(path))
 }
 
 fn io_at(path: &Path) -> impl FnOnce(std::io::Error) -> SetupError {

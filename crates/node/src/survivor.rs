@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_meta::recovery::Step;
 use weft_meta::{Command, CommandReply, read};
 use weft_proto::admin::Event;
@@ -111,7 +111,7 @@ pub fn go_on(
     if store.exists() {
         return Err(SurvivorError::FormerStoreThere(store));
     }
-    weft_files::make_directory(&store, Readers::OwnerOnly).map_err(at(&store))?;
+    weft_local::files::make_directory(&store, Readers::OwnerOnly).map_err(at(&store))?;
     let exchanged = make(place, (&identity, has_lost_identity), &store, basis, choose).and_then(|chosen| {
         if chosen {
             exchange(&place.layout.raft(), &store).map_err(at(&store))?;
@@ -232,7 +232,7 @@ async fn commit(
     }
     if has_lost_identity {
         let (directory, path) = (place.layout.identity(), credentials_file(&place.layout));
-        weft_files::make_directory(&directory, Readers::OwnerOnly).map_err(at(&directory))?;
+        weft_local::files::make_directory(&directory, Readers::OwnerOnly).map_err(at(&directory))?;
         credentials.save(&path).map_err(|error| at(&path)(io::Error::other(error.to_string())))?;
     }
     Ok(true)
@@ -263,7 +263,7 @@ async fn propose(group: &MetaGroup, command: Command) -> Result<(), SurvivorErro
 /// The new store is durable before it takes the place of the other. After an error it has not.
 fn exchange(used: &Path, new: &Path) -> io::Result<()> {
     // One that was lost leaves nothing that could change places.
-    weft_files::make_directory(used, Readers::OwnerOnly)?;
+    weft_local::files::make_directory(used, Readers::OwnerOnly)?;
     syncfs(File::open(new)?)?;
     Ok(renameat_with(CWD, new, CWD, used, RenameFlags::EXCHANGE)?)
 }

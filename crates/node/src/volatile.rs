@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use weft_files::mount_table::{MountTable, Mounted, unescaped};
+use weft_local::mount_table::{MountTable, Mounted, unescaped};
 use weft_types::DiskId;
 
 /// With `1`, storage in memory is neither refused nor reported.

@@ -10,7 +10,7 @@ use crate::slowness::SharedSlowness;
 use crate::types::{TypeConfig, Vote};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_types::NodeId;
 
 /// A sync has to be recognised as slow before it ends.

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
-use weft_clock::{boot_time, wall_clock};
+use weft_local::clock::{boot_time, wall_clock};
 use weft_meta::namespace::cached::NameChange;
 use weft_meta::{Command, CommandReply, Stamped};
 use weft_store::{Disk, RealDisk};

@@ -169,9 +169,11 @@ impl Guard {
         if self.is_outdated() {
             return;
         }
-        if let Err(error) =
-            weft_files::replace(&self.directory.join(OUTDATED_FILE), why.as_bytes(), weft_files::Readers::OwnerOnly)
-        {
+        if let Err(error) = weft_local::files::replace(
+            &self.directory.join(OUTDATED_FILE),
+            why.as_bytes(),
+            weft_local::files::Readers::OwnerOnly,
+        ) {
             tracing::error!(%error, "the outdated metadata store could not be marked; move it away before you recover");
         }
         let refusal = OpenError::Outdated { directory: self.directory.clone(), why: why.to_owned() };
@@ -225,7 +227,7 @@ pub(crate) async fn keep(guard: Arc<Guard>, raft: openraft::Raft<TypeConfig>, lo
     guard.measure_sync(&log).await;
     let mut sent = BTreeMap::new();
     for round in 1u64.. {
-        tokio::time::sleep(weft_clock::until_multiple_of(SHARE_INTERVAL)).await;
+        tokio::time::sleep(weft_local::clock::until_multiple_of(SHARE_INTERVAL)).await;
         // The marks first: the log can only have grown since they were collected.
         let marks = guard.known().marks.clone();
         let own = raft.with_raft_state(|state| (state.committed, *state.membership_state.effective().log_id()));

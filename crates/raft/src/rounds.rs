@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 
 /// Callers of one round, and of the next.
 const MAX_WAITING: usize = 4096;

@@ -8,7 +8,7 @@ use crate::mutants::{Mutant, planted};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_types::{BootTime, NodeId};
 
 /// Raft's usual timers allow for a sync that is shorter.

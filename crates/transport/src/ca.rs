@@ -17,7 +17,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyD
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use weft_files::{Readers, replace};
+use weft_local::files::{Readers, replace};
 use weft_types::{AuthorityId, ClusterId, KeyId};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -9,7 +9,7 @@ use std::io::{self, Seek, Write};
 use std::path::PathBuf;
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_proto::admin::{AdminReply, AdminRequest};
 
 /// The cluster makes a new snapshot every ten thousand changes.
@@ -29,7 +29,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
     crate::replaced::refuse_on_a_volume(path)?;
     let admin = context.connect()?;
     let mut failed = None;
-    let saved = weft_files::replace_with(path, Readers::OwnerOnly, |file| {
+    let saved = weft_local::files::replace_with(path, Readers::OwnerOnly, |file| {
         save(&admin, file).map_err(|error| {
             let shown = io::Error::other(error.to_string());
             failed = Some(error);

@@ -148,7 +148,7 @@ fn prepare(directory: &Path, config: Option<&Path>, setup: &Setup) -> Outcome<Pl
     if let Some(wanted) = configuration_of(setup)? {
         let file = config.map_or_else(|| NodeLayout::new(directory).config_file(), Path::to_path_buf);
         // One that a power cut left empty holds nothing that could be lost.
-        let is_lost = fs::read(&file).is_ok_and(|contents| weft_files::is_blank(&contents));
+        let is_lost = fs::read(&file).is_ok_and(|contents| weft_local::files::is_blank(&contents));
         if file.exists() && !is_lost && !says_the_same(setup, &file) {
             return Err(Failure::input(format!(
                 "{} exists already: change it there, and leave --listen, --name, --disk, --witness and --domain out",

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::names::LeasedRequest;
 use weft_proto::namespace::{Mutation, NamespaceReply, Query};

@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot};
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::data::DataRequest;
 use weft_proto::waits::WaitReason;
 use weft_transport::lane::BULK_BYTES;

@@ -23,7 +23,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use weft_clock::{boot_time, wall_clock};
+use weft_local::clock::{boot_time, wall_clock};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Mutation, NamespaceReply, Notice, Query};
 use weft_types::access::Access;

@@ -27,7 +27,7 @@ pub async fn follow(session: Weak<MountSession>) {
         }
         drop(session);
         // An idle mount wakes then anyway, for its heartbeat.
-        tokio::time::sleep(weft_clock::until_multiple_of(sleep)).await;
+        tokio::time::sleep(weft_local::clock::until_multiple_of(sleep)).await;
     }
 }
 

@@ -7,7 +7,7 @@ use crate::session::Session;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{NamespaceReply, Query};
 use weft_types::limits::{MAX_SHARDS, SESSION_HEARTBEAT_INTERVAL};
@@ -51,7 +51,7 @@ async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
     let mut every = tokio::time::interval(interval);
     loop {
         every.tick().await;
-        every.reset_after(weft_clock::until_multiple_of(interval));
+        every.reset_after(weft_local::clock::until_multiple_of(interval));
         let Some(session) = session.upgrade().filter(in_use) else { return };
         let sent = boot_time();
         let request =
@@ -125,7 +125,7 @@ async fn follow_map(session: Weak<MountSession>) {
 async fn follow_slow_disks(session: Weak<MountSession>) {
     let mut asked = None;
     loop {
-        tokio::time::sleep(weft_clock::until_multiple_of(SESSION_HEARTBEAT_INTERVAL)).await;
+        tokio::time::sleep(weft_local::clock::until_multiple_of(SESSION_HEARTBEAT_INTERVAL)).await;
         let Some(session) = session.upgrade().filter(in_use) else { return };
         let version = session.engine.with_routes(RouteTable::version);
         let is_current = asked.is_some_and(|(of, at)| of == version && boot_time().since(at) < SLOW_DISKS_INTERVAL);
@@ -150,7 +150,7 @@ pub async fn follow_authorities(session: Weak<MountSession>, renewal: Renewal) {
         renewal.save_addresses(&session.control);
         let wanted = session.engine.with_routes(|routes| routes.map().authorities.clone());
         let _ = renewal.follow(&session.control, &wanted).await;
-        if boot_time().since(looked) >= weft_clock::key_hour() * KEY_INTERVAL_HOURS {
+        if boot_time().since(looked) >= weft_local::clock::key_hour() * KEY_INTERVAL_HOURS {
             renewal.renew_in_time(&session.control).await;
             looked = boot_time();
         }

@@ -5,8 +5,8 @@ use crate::facts::{ClusterView, IDENTITY_DIRECTORY, NODE_DIRECTORY, NodeView, Se
 use std::path::Path;
 use weft_admin::{Admin, PATIENCE, identity, maintenance};
 use weft_command::Outcome;
-use weft_files::Readers;
 use weft_health::{Backups, Gateways, Hosts, Observation, Severity, Verdict, judge, observe_settled};
+use weft_local::files::Readers;
 use weft_node::Place;
 use weft_proto::admin::{AdminRequest, SessionSummary};
 use weft_types::map::{DiskState, NodeRecord, NodeState, VolumeState};
@@ -104,7 +104,7 @@ fn node_view(node: &NodeRecord, observed: &Observation, verdict: &Verdict) -> No
 pub(super) fn maintenance(node: NodeId, on: bool) -> Answer<()> {
     let mark = Path::new(UPGRADE_MARK);
     if on {
-        weft_files::replace(mark, b"", Readers::Everybody).map_err(failed(format!("write {UPGRADE_MARK}")))?;
+        weft_local::files::replace(mark, b"", Readers::Everybody).map_err(failed(format!("write {UPGRADE_MARK}")))?;
     }
     let change = || -> Outcome {
         let admin = connect(None)?;
@@ -112,5 +112,5 @@ pub(super) fn maintenance(node: NodeId, on: bool) -> Answer<()> {
         if on { maintenance::wait_until_idle(&admin, node) } else { Ok(()) }
     };
     change().map_err(|failure| failure.to_string())?;
-    if on { Ok(()) } else { weft_files::remove(mark).map_err(failed(format!("remove {UPGRADE_MARK}"))) }
+    if on { Ok(()) } else { weft_local::files::remove(mark).map_err(failed(format!("remove {UPGRADE_MARK}"))) }
 }

@@ -12,7 +12,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use weft_admin::identity::{FILES, has_identity};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_node::config::NodeConfig;
 use weft_node::identity::{IdentityError, NodeIdentity};
 use weft_node::layout::NodeLayout;
@@ -73,13 +73,13 @@ pub(super) fn make(wanted: NodeConfig, token: Option<&str>) -> Answer<String> {
     weft_admin::node_directory::configure(layout.directory(), &config).map_err(|failure| failure.to_string())?;
     let attempt = Attempt { disks, writes_identity: token.is_none() && !has_identity(Path::new(IDENTITY_DIRECTORY)) };
     let text = serde_json::to_vec(&attempt).map_err(failed("record the attempt"))?;
-    weft_files::replace(&attempt_file(), &text, Readers::Everybody).map_err(failed("record the attempt"))?;
+    weft_local::files::replace(&attempt_file(), &text, Readers::Everybody).map_err(failed("record the attempt"))?;
     let said = match token {
         Some(token) => run_with_input(&[INSTALLED_PROGRAM, "node", "join", "-", "--dir", NODE_DIRECTORY], token),
         None => run(&[INSTALLED_PROGRAM, "cluster", "init", "--dir", NODE_DIRECTORY]),
     };
     if !matches!(state(), LocalNode::Interrupted) {
-        weft_files::remove(&attempt_file()).map_err(failed("end the attempt"))?;
+        weft_local::files::remove(&attempt_file()).map_err(failed("end the attempt"))?;
     }
     said
 }

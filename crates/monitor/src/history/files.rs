@@ -12,7 +12,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
-use weft_files::Readers;
+use weft_local::files::Readers;
 
 const LOAD_FILE: &str = "history-load.json";
 const SPACE_FILE: &str = "history-space.json";
@@ -80,8 +80,8 @@ impl Files {
     }
 
     fn write(&self, name: &str, contents: &impl Serialize) -> io::Result<()> {
-        weft_files::make_directory(&self.directory, Readers::Everybody)?;
-        weft_files::replace(&self.directory.join(name), &serde_json::to_vec(contents)?, Readers::Everybody)
+        weft_local::files::make_directory(&self.directory, Readers::Everybody)?;
+        weft_local::files::replace(&self.directory.join(name), &serde_json::to_vec(contents)?, Readers::Everybody)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Option<Contents<T>> {

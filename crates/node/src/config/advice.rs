@@ -1,7 +1,7 @@
 //! Turns an error of the TOML parser into a sentence that names the line and the key, and says what to write there.
 
 use super::NodeConfig;
-use weft_input::{address, size};
+use weft_local::{address, size};
 
 /// Every key, with a valid value.
 const EXAMPLES: [(&str, &str); 18] = [

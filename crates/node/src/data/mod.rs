@@ -78,4 +78,4 @@ pub use report::disk_format::{DiskConversion, DiskFormat};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;
-pub use weft_clock::boot_time;
+pub use weft_local::clock::boot_time;

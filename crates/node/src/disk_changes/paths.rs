@@ -7,7 +7,7 @@ use crate::layout::NodeLayout;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_types::DiskId;
 
 const FILE: &str = "disk-paths.json";
@@ -50,5 +50,9 @@ pub(crate) fn record<'p>(layout: &NodeLayout, disks: impl IntoIterator<Item = (&
     if entries == before {
         return Ok(());
     }
-    weft_files::replace(&layout.directory().join(FILE), &serde_json::to_vec_pretty(&entries)?, Readers::OwnerOnly)
+    weft_local::files::replace(
+        &layout.directory().join(FILE),
+        &serde_json::to_vec_pretty(&entries)?,
+        Readers::OwnerOnly,
+    )
 }

@@ -82,10 +82,10 @@ async fn a_leader_is_confirmed_during_its_sync_but_gets_no_read_lease_by_that() 
     hold_a_commit(&cluster).await;
     let (leader, term) = (cluster.group(1), cluster.group(1).status().term);
     // Ends the lease of earlier rounds.
-    leader.lease.lock().stand(weft_clock::boot_time() + UNHURRIED.promise());
+    leader.lease.lock().stand(weft_local::clock::boot_time() + UNHURRIED.promise());
     leader.lease.lock().has_stood();
     leader.confirm_lead(term).await.unwrap();
-    assert!(!leader.lease.lock().is_held(weft_clock::boot_time()));
+    assert!(!leader.lease.lock().is_held(weft_local::clock::boot_time()));
     assert!(!matches!(timeout(A_WHILE, leader.confirm_lead(term + 1)).await, Ok(Ok(()))));
 
     plant(Some(Mutant::HeartbeatsAwaitSyncs));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep_until};
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_types::limits::HEARTBEAT_INTERVAL as BEAT;
 
 /// The accepting side waits so much longer, for the other's packet.

@@ -14,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::time::sleep;
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_types::limits::HEARTBEAT_INTERVAL;
 
 pub(super) const REASON: &str = "TCP is stalled while QUIC gets through";

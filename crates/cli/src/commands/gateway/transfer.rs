@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While, check_name};
-use weft_files::Readers;
 use weft_gateway::luns::{self, History, Past};
 use weft_gateway::service::{Protocol, Service, is_in_snapshot, parse_iscsi_name, random};
 use weft_gateway::store;
 use weft_gateway::writing::Writing;
 use weft_health::ServiceState;
+use weft_local::files::Readers;
 
 const FORMAT: u32 = 1;
 
@@ -80,7 +80,7 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
     let (path, text) = (&arguments.file, serde_json::to_string_pretty(&saved).doing("encode the services")? + "\n");
     crate::replaced::refuse_on_a_volume(path)?;
     crate::replaced::check(path, "export", is_export)?;
-    weft_files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
+    weft_local::files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
 
     let names: Vec<&str> = saved.services.iter().map(|service| service.name.as_str()).collect();
     context.audience.show(&names, |names| {

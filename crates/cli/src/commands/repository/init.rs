@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use weft_backup::backups::Backup;
 use weft_command::{Failure, Outcome, While};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_repository::{Error, Location, Opened, Powers, Repository, S3};
 
 /// A bundle of all public certificate authorities has a quarter of this.
@@ -134,7 +134,7 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     // A directory that has gone missing may be a disk that is not mounted.
     if let (Location::Directory(path), None) = (&location, &earlier) {
         made.extend(path.ancestors().take_while(|place| !place.exists()));
-        weft_files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
+        weft_local::files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
     }
     let append_only =
         arguments.append_only || (earlier.as_ref().is_some_and(|earlier| earlier.append_only) && !arguments.may_delete);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use weft_backup::backups::Backup;
 use weft_backup::{Interval, LongRetention, TimeOfDay, TreePath};
 use weft_command::{Failure, Outcome, While, check_name};
-use weft_files::Readers;
+use weft_local::files::Readers;
 use weft_repository::{Access, Location, Repository};
 
 const ENDING: &str = "json";
@@ -142,14 +142,14 @@ impl Directory<'_> {
     /// Held from reading a file to writing it, so that two commands lose no schedule.
     pub fn lock(self) -> Outcome<File> {
         let doing = format!("lock {}", self.path.display());
-        weft_files::make_directory(self.path, Readers::OwnerOnly).doing(&doing)?;
+        weft_local::files::make_directory(self.path, Readers::OwnerOnly).doing(&doing)?;
         let lock = File::create(self.path.join("lock")).doing(&doing)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).doing(&doing).map(|()| lock)
     }
 
     pub fn store(self, name: &str, settings: &Settings) -> Outcome {
         let (path, text) = (self.file_of(name)?, serde_json::to_vec_pretty(settings).doing("write JSON")?);
-        weft_files::replace(&path, &text, Readers::OwnerOnly).doing(format!("write {}", path.display()))
+        weft_local::files::replace(&path, &text, Readers::OwnerOnly).doing(format!("write {}", path.display()))
     }
 
     pub fn names(self) -> Outcome<Vec<String>> {

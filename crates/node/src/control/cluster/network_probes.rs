@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_types::NodeId;
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);

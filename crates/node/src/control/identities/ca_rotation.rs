@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::{boot_time, until_multiple_of};
+use weft_local::clock::{boot_time, until_multiple_of};
 use weft_meta::authority::{self, Exchange};
 use weft_meta::{Command, StateError, read};
 use weft_proto::admin::AdminReply;

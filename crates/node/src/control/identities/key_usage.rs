@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::{boot_time, key_hour, until_multiple_of};
+use weft_local::clock::{boot_time, key_hour, until_multiple_of};
 use weft_meta::Command;
 use weft_meta::command::HeardMember;
 use weft_raft::GroupError;

@@ -11,7 +11,7 @@ use crate::control::local_node::LocalNode;
 use crate::identity::credentials_file;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_meta::read;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::MetaGroup;

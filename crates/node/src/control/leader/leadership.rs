@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{broadcast, oneshot};
-use weft_clock::{boot_time, until_multiple_of};
+use weft_local::clock::{boot_time, until_multiple_of};
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Patience, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, StateError, read, replay};
@@ -134,7 +134,7 @@ impl Leadership {
     }
 
     pub(crate) fn sickness(&self) -> weft_proto::sickness::SicknessReport {
-        self.machine.borrow().sickness(boot_time(), weft_clock::wall_clock().seconds)
+        self.machine.borrow().sickness(boot_time(), weft_local::clock::wall_clock().seconds)
     }
 
     pub(crate) fn name_leases(&self) -> &RefCell<NameLeases> {

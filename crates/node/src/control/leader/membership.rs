@@ -10,7 +10,7 @@ use crate::control::cluster::maps::Maps;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_meta::voters::{self, Absences, Group, Step};
 use weft_meta::{Command, read};
 use weft_raft::{GroupError, MetaGroup};

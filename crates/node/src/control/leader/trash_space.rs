@@ -8,7 +8,7 @@ use crate::control::cluster::maps::Maps;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use weft_clock::wall_clock;
+use weft_local::clock::wall_clock;
 use weft_meta::Command;
 use weft_meta::leader::SpaceWanted;
 use weft_meta::namespace::trash::candidates;

@@ -6,7 +6,7 @@ use crate::control::data_link::DataLink;
 use crate::control::local_node::LocalNode;
 use crate::watchdog::{REPORT_INTERVAL, Reporter};
 use std::rc::Rc;
-use weft_clock::until_multiple_of;
+use weft_local::clock::until_multiple_of;
 use weft_raft::MetaGroup;
 
 pub(crate) async fn report(local: Rc<LocalNode>, group: MetaGroup, data: Rc<DataLink>) {

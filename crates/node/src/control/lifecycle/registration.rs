@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use weft_clock::{boot_time, until_multiple_of};
+use weft_local::clock::{boot_time, until_multiple_of};
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
 use weft_types::limits::{HEARTBEAT_INTERVAL, NODE_LEASE};
 use weft_types::{ErrorKind, Incarnation, StartId};

@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_meta::dry_run::refusal_for_protected_snapshot;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::records::Balancing;

@@ -20,7 +20,7 @@ use crate::control::sessions::opening::open_session;
 use crate::control::sessions::watch::Watches;
 use std::convert::identity;
 use std::rc::Rc;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::{Command, read};
 use weft_proto::admin::MountUse;

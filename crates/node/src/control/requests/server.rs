@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use tracing::Instrument as _;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::admin::AdminRequest;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::frame::Refusal;

@@ -6,7 +6,7 @@ use super::admin::{Admin, Answer};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weft_clock::{boot_time, wall_clock};
+use weft_local::clock::{boot_time, wall_clock};
 use weft_meta::{Command, upkeep};
 use weft_proto::admin::AdminReply;
 use weft_proto::programs::Process;

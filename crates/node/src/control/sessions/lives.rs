@@ -70,7 +70,7 @@ impl Lives {
 
     pub(crate) async fn fenced(&self) -> Result<ControlReply, ControlReply> {
         self.leader.current(|_| Ok(())).await?;
-        Ok(ControlReply::FencedMounts(self.leader.fenced_mounts().list(weft_clock::boot_time())))
+        Ok(ControlReply::FencedMounts(self.leader.fenced_mounts().list(weft_local::clock::boot_time())))
     }
 
     pub(crate) fn restarted(&self, session: SessionId, reported: Restarts) -> ControlReply {

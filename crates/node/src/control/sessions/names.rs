@@ -11,7 +11,7 @@ use crate::control::leader::name_leases::Asker;
 use crate::control::leader::replies::unreadable;
 use std::rc::Rc;
 use tokio::sync::Notify;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_meta::guests::{self, Verdict};
 use weft_meta::leader::LeaderEvent;
 use weft_meta::namespace::cached::Subject;

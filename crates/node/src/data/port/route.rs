@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::frame::Service;
 use weft_transport::{Channel, Connection, PeerHandle};
 use weft_types::BootTime;
@@ -50,7 +50,7 @@ pub(crate) type Dial<'d> = &'d dyn Fn(Network, SocketAddr, &Rc<Findings>) -> Opt
 
 /// A connection shows the keys that both ends had when it was made, and is closed when one of them ends: five months after its renewal.
 fn renewed(handle: PeerHandle) -> PeerHandle {
-    handle.replace_every(weft_clock::key_hour() * REPLACED_WITHIN_HOURS);
+    handle.replace_every(weft_local::clock::key_hour() * REPLACED_WITHIN_HOURS);
     handle
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::admin::NodeReport;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::{Refusal, Service};

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 use tokio::sync::mpsc::Sender;
-use weft_clock::boot_time;
+use weft_local::clock::boot_time;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::Service;
 use weft_store::ReadRing;
@@ -36,7 +36,7 @@ impl Host for ThreadHost {
     }
 
     fn wall_seconds(&self) -> u64 {
-        u64::try_from(weft_clock::wall_clock().seconds).unwrap_or(0)
+        u64::try_from(weft_local::clock::wall_clock().seconds).unwrap_or(0)
     }
 
     fn read_ring<T>(&self) -> Option<ReadRing<NodeDisk, T>> {

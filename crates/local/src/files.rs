@@ -6,8 +6,6 @@
 //! an error and is not tried again. Must not know: what is in a file. (The store's own files stand on its `Disk`, so that
 //! the simulator can fail them.)
 
-pub mod mount_table;
-
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! The clocks of this machine.
 //!
 //! Responsible for: what leases run by, and what file times come from. Guarantees: leases run out while the machine sleeps, and whatever
-//! somebody sets a clock to (design 4.1). Must not know: leases. Crates that are PURE (docs/internals/ARCHITECTURE.md) do not know it: their time
+//! somebody sets a clock to (design 4.1). Must not know: leases. Crates that are PURE (docs/internals/ARCHITECTURE.md) do not use it: their time
 //! comes with the event.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};

@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use weft_files::{Readers, make_directory, replace};
+use weft_local::files::{Readers, make_directory, replace};
 use weft_store::fault::{Operation, Platter, Survivors};
 
 /// Ways in which what was not synced is kept or lost, for each point.
