@@ -80,11 +80,11 @@ impl<'c> Nemesis<'c> {
     /// # Panics
     /// When it cannot be made good.
     pub fn strike(&mut self) -> Fault {
-        let fault = ALL[self.random.below(ALL.len())];
+        let fault = ALL[self.random.index(ALL.len())];
         *self.struck.entry(fault).or_default() += 1;
         let status = self.cluster.json(&["dev", "status"]);
         let (nodes, leader) = (nodes_of(&status), status["cluster"]["leader"].as_u64());
-        let one = &nodes[self.random.below(nodes.len())];
+        let one = &nodes[self.random.index(nodes.len())];
         let leading = nodes.iter().find(|node| Some(node.number) == leader).unwrap_or(one);
         match fault {
             Fault::KillNode => self.kill(&[one]),
@@ -97,7 +97,7 @@ impl<'c> Nemesis<'c> {
                 self.wait(8_000);
             }
             Fault::CutOneWay => {
-                let _cut = if self.random.below(2) == 0 { Cut::from(&one.address) } else { Cut::to(&one.address) };
+                let _cut = if self.random.index(2) == 0 { Cut::from(&one.address) } else { Cut::to(&one.address) };
                 self.wait(8_000);
             }
             Fault::CutLink => {
@@ -129,12 +129,12 @@ impl<'c> Nemesis<'c> {
     }
 
     fn wait(&mut self, at_most_ms: usize) {
-        sleep(Duration::from_millis(200 + self.random.below(at_most_ms) as u64));
+        sleep(Duration::from_millis(200 + self.random.index(at_most_ms) as u64));
     }
 
     fn some_host(&mut self) -> String {
         let names: Vec<&String> = self.hosts.keys().collect();
-        names[self.random.below(names.len())].clone()
+        names[self.random.index(names.len())].clone()
     }
 
     fn kill(&mut self, nodes: &[&Node]) {

@@ -94,10 +94,10 @@ impl Worker {
     }
 
     fn step(&mut self, file: &File) -> io::Result<()> {
-        let first = self.random.below(REGISTERS);
-        let count = 1 + self.random.below(MOST_AT_ONCE.min(REGISTERS - first));
+        let first = self.random.index(REGISTERS);
+        let count = 1 + self.random.index(MOST_AT_ONCE.min(REGISTERS - first));
         let began = now();
-        let done = match self.random.below(20) {
+        let done = match self.random.index(20) {
             0..9 => self.read(file, first, count),
             9..19 => self.write(file, first, count),
             _ => file.sync_data(),

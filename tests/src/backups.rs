@@ -153,7 +153,7 @@ pub fn a_killed_backup_resumes(operator: &Operator, objects: &impl Objects, imag
         // It ends at once while the last one's lock is held.
         wait_until("a pack", HEAL_PATIENCE, || objects.packs().len() > packs || running.try_wait().unwrap().is_some());
         killed += usize::from(objects.packs().len() > packs);
-        std::thread::sleep(Duration::from_millis(random.below(2000) as u64));
+        std::thread::sleep(Duration::from_millis(random.index(2000) as u64));
         running.kill().unwrap();
         running.wait().unwrap();
         operator.ok("prune offsite");

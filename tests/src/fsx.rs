@@ -216,28 +216,28 @@ fn shorten(plan: &Plan, why: String, log: Vec<Step>) -> Failure {
 }
 
 fn choose(random: &mut Random, mounts: usize) -> Step {
-    let (mount, checked_by) = (random.below(mounts), random.below(mounts));
-    let length = if random.below(4) == 0 { 1 + random.below(LONGEST) } else { 1 + random.below(9000) };
-    let offset = random.below(WINDOW - length);
-    let blocks = 1 + random.below(LONGEST / PAGE);
-    let block = random.below(WINDOW / PAGE - blocks);
-    let fill = random.draw() as u8;
-    let keep = if random.below(2) == 0 { Keep::Size } else { Keep::Nothing };
-    let what = match random.below(100) {
+    let (mount, checked_by) = (random.index(mounts), random.index(mounts));
+    let length = if random.index(4) == 0 { 1 + random.index(LONGEST) } else { 1 + random.index(9000) };
+    let offset = random.index(WINDOW - length);
+    let blocks = 1 + random.index(LONGEST / PAGE);
+    let block = random.index(WINDOW / PAGE - blocks);
+    let fill = random.next_u64() as u8;
+    let keep = if random.index(2) == 0 { Keep::Size } else { Keep::Nothing };
+    let what = match random.index(100) {
         0..10 => What::Read { offset, length },
         10..28 => What::Write { offset, length, fill },
         28..40 => What::DirectWrite { block, blocks, fill },
         40..44 => What::DirectRead { block, blocks },
         44..52 => What::Append { length: length.min(20_000), fill },
-        52..62 => What::Truncate { size: random.below(WINDOW) },
-        62..64 => What::TruncateFar { size: if random.below(2) == 0 { 0 } else { random.draw() % BASE } },
+        52..62 => What::Truncate { size: random.index(WINDOW) },
+        62..64 => What::TruncateFar { size: if random.index(2) == 0 { 0 } else { random.next_u64() % BASE } },
         64..71 => What::Punch { offset, length },
         71..78 => What::Zero { offset, length, keep },
         78..82 => What::Allocate { offset, length, keep },
         82..88 => {
             let length = length.min(WINDOW / 3);
-            let from = random.below(WINDOW / 2 - length);
-            What::Copy { from, to: WINDOW / 2 + random.below(WINDOW / 2 - length), length }
+            let from = random.index(WINDOW / 2 - length);
+            What::Copy { from, to: WINDOW / 2 + random.index(WINDOW / 2 - length), length }
         }
         88..93 => What::MapWrite { offset, length, fill },
         93..96 => What::MapRead { offset, length },

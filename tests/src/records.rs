@@ -42,7 +42,7 @@ pub fn work(file: &File, done: &AtomicBool) -> Work {
     while !done.load(Ordering::Relaxed) {
         let began = Instant::now();
         work.rounds += 1;
-        let record = random.below(RECORDS);
+        let record = random.index(RECORDS);
         let offset = (record * RECORD_BYTES) as u64;
         file.read_exact_at(&mut bytes, offset).unwrap();
         let expected =

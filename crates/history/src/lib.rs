@@ -250,7 +250,7 @@ fn contradiction(a: &Zone, b: &Zone) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_tests::random::Random;
+    use weft_types::random::Random;
 
     /// Searches all orders: Wing and Gong, "Testing and Verifying Concurrent Objects", 1993.
     fn linearizable(register: &Register) -> bool {
@@ -299,7 +299,7 @@ mod tests {
         for seed in 0..6_000 {
             let mut random = Random::new(seed);
             let mut register = Register::default();
-            let mut below = |limit: usize| random.below(limit) as u64;
+            let mut below = |limit: usize| random.index(limit) as u64;
             for value in 1..=below(4) {
                 let start = 1 + below(12);
                 let end = match below(6) {

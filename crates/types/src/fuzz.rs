@@ -7,6 +7,7 @@
 
 use crate::arbitrary;
 use crate::codec::{decode, decode_limit_bytes, encode};
+use crate::random::Random;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -113,7 +114,7 @@ pub fn run(manifest_dir: &str, decoders: &[Decoder]) {
 
 fn drive(decoder: &Decoder, mut pool: Vec<Vec<u8>>, limit: Option<Duration>) {
     let began = Instant::now();
-    let mut random = Random(0x5eed);
+    let mut random = Random::new(0x5eed);
     let mut runs = 0u64;
     let mut accepted = 0u64;
     loop {
@@ -186,7 +187,7 @@ fn mutated(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
                 bytes.extend_from_slice(&other[from..]);
             }
             8 => {
-                let word = random.next().to_le_bytes();
+                let word = random.next_u64().to_le_bytes();
                 let end = (at + 8).min(bytes.len());
                 bytes.splice(at..end, word);
             }
@@ -228,23 +229,6 @@ fn hex(bytes: &[u8]) -> String {
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
-}
-
-/// SplitMix64. Source: Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound.max(1)
-    }
 }
 
 /// An allocator that knows how much each thread has taken. A test binary that measures makes it its global one.

@@ -31,6 +31,7 @@ pub mod map;
 pub mod planted;
 pub mod position;
 pub mod quota;
+pub mod random;
 pub mod released;
 pub mod session_kind;
 pub mod shard;

@@ -75,7 +75,7 @@ pub fn health_reports(
 pub fn follow_reboot_advice(life: &Life, random: &mut Random) -> Outcome<bool> {
     let cluster = &life.cluster;
     let Ok(health) = cluster.health()? else { return Ok(false) };
-    let Some(name) = health.may_reboot.get(random.below(health.may_reboot.len().max(1))) else { return Ok(false) };
+    let Some(name) = health.may_reboot.get(random.index(health.may_reboot.len().max(1))) else { return Ok(false) };
     let node = cluster.nodes().into_iter().find(|node| node.name == *name);
     let node = node.ok_or_else(|| Check::Health.violated(format!("{name} is no member, but {health:?}")))?;
     note(format_args!("{name} is rebooted on the advice of {health:?}"));

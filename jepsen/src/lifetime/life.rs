@@ -126,7 +126,7 @@ fn live(settings: &Settings, cluster: &Arc<Cluster>, rounds: &Mutex<Vec<String>>
         lock(rounds).push(shown);
         steps.iter().for_each(|step| cluster.tally.step(step.name, steps.len() > 1));
         let steps_before = life.workload.total_steps();
-        life.play(&Round::new(steps, shape.replicas), &mut Random::new(random.draw()))?;
+        life.play(&Round::new(steps, shape.replicas), &mut Random::new(random.next_u64()))?;
         cluster.tally.event("verified changes by the writers", life.workload.total_steps() - steps_before);
         life.count_renewed_keys(&mut keys)?;
     }
@@ -174,7 +174,7 @@ impl Life {
 
     /// For step `revert`, which then takes a node back by several rounds.
     fn keep_a_copy(&self, random: &mut Random) -> Outcome {
-        let (nodes, draw) = (self.cluster.nodes(), random.below(60));
+        let (nodes, draw) = (self.cluster.nodes(), random.index(60));
         if nodes.iter().any(|node| node.machine().has_copy()) {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl Life {
         let cluster = &self.cluster;
         std::thread::scope(|scope| {
             for place in 0..round.steps.len() {
-                let seed = random.draw();
+                let seed = random.next_u64();
                 scope.spawn(move || cluster.record(round.play(self, place, seed)));
             }
             // Each wait of a step is bounded. A command may be waiting for the repair of the other step's accident.
@@ -211,7 +211,7 @@ impl Life {
     /// By the manual the cluster has to become healthy, and then has to have all data on all replicas.
     fn settle(&self, round: &Round, random: &mut Random) -> Outcome {
         let cluster = &self.cluster;
-        if round.is_known_to_health() && random.below(2) == 0 {
+        if round.is_known_to_health() && random.index(2) == 0 {
             // An impatient operator reboots the next node at the first moment at which that is said to be safe.
             cluster.wait(Check::Recovery, "a node that may be rebooted", || {
                 self.attend(round, random)?;

@@ -67,12 +67,12 @@ impl Deck {
     pub fn draw(&mut self, shape: Shape) -> Steps {
         let mut round = Steps::new();
         // Most of a life belongs to the release under test.
-        if shape.runs_earlier_release && self.random.below(3) == 0 {
+        if shape.runs_earlier_release && self.random.index(3) == 0 {
             round.extend(steps::drawn().find(|step| step.name == steps::UPGRADE));
         } else {
             self.deal(&mut round, shape);
         }
-        if self.random.below(2) == 0 {
+        if self.random.index(2) == 0 {
             self.deal(&mut round, shape);
         }
         round
@@ -84,7 +84,7 @@ impl Deck {
         if !self.cards.iter().any(fits) && steps::drawn().any(|step| fits(&step)) {
             let mut fresh: Steps = steps::drawn().collect();
             while !fresh.is_empty() {
-                self.cards.push(fresh.swap_remove(self.random.below(fresh.len())));
+                self.cards.push(fresh.swap_remove(self.random.index(fresh.len())));
             }
         }
         if let Some(at) = self.cards.iter().position(fits) {

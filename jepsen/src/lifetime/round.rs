@@ -102,7 +102,7 @@ pub struct Turn<'a> {
 
 impl Turn<'_> {
     pub fn coin(&mut self) -> bool {
-        self.random.below(2) == 0
+        self.random.index(2) == 0
     }
 
     pub const fn is_alone(&self) -> bool {
@@ -111,7 +111,7 @@ impl Turn<'_> {
 
     /// Lets a drawn time pass. No check depends on it.
     pub fn linger(&mut self, at_most_ms: usize) {
-        std::thread::sleep(Duration::from_millis(self.random.below(at_most_ms) as u64));
+        std::thread::sleep(Duration::from_millis(self.random.index(at_most_ms) as u64));
     }
 
     /// Draws a node that the other step does not work on; half of the time the metadata leader.
@@ -121,7 +121,7 @@ impl Turn<'_> {
 
     pub fn victim_among(&mut self, fits: impl Fn(&Node) -> bool) -> Outcome<Arc<Node>> {
         let leader = if self.coin() { self.cluster.leader()? } else { None };
-        let (mut nodes, draw) = (self.cluster.nodes(), self.random.below(60));
+        let (mut nodes, draw) = (self.cluster.nodes(), self.random.index(60));
         nodes.retain(|node| fits(node));
         let mut state = lock(&self.round.state);
         nodes.retain(|node| !state.claims.contains_key(&node.name));

@@ -1,7 +1,7 @@
 //! Features are used once every box knows them, however boxes come, go and change their releases meanwhile (decision 0049).
 
 use super::leading::Clock;
-use super::model::Random;
+use super::model::seeded;
 use super::world::{World, create};
 use super::{Outcome, must};
 use weft_meta::command::Command;
@@ -70,7 +70,7 @@ fn exchange(seed: u64) -> Outcome {
     let w = without_features();
     let clock = Clock::lead(&w);
     let mut boxes = Boxes { w, clock, knows: [EARLIER; BOXES], proposed: Vec::new() };
-    let mut random = Random::new(seed);
+    let mut random = seeded(seed);
     for _ in 0..200 {
         let node = random.below(BOXES as u64) as usize;
         match random.below(10) {

@@ -2,7 +2,7 @@
 //! dead must hold no lease (design 4.1).
 
 use super::Outcome;
-use super::model::Random;
+use super::model::seeded;
 use super::must;
 use super::world::World;
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use weft_meta::read;
 use weft_proto::control::NodeHeartbeat;
 use weft_types::limits::NODE_LEASE;
 use weft_types::map::NodeState;
+use weft_types::random::Random;
 use weft_types::{BootTime, Incarnation, MapVersion, NodeId};
 
 /// What is under way, in the order of arrival.
@@ -74,7 +75,7 @@ pub(super) fn run(seed: u64) -> Outcome {
     let world = World::with_group(3, 3);
     let leases = (1..=3).map(|n| (n, Lease { until: BootTime::ZERO, incarnation: world.incarnation(n) })).collect();
     let mut s = Simulation {
-        random: Random::new(seed),
+        random: seeded(seed),
         now: BootTime::from_millis(50_000),
         world,
         leaders: [Leader::new(), Leader::new()],

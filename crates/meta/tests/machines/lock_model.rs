@@ -2,12 +2,13 @@
 //! ranges: for each byte, who has it and how. `WEFT_SEED` replays one run, `WEFT_SEEDS` runs more.
 
 use super::locks::{EXCLUSIVE, SHARED, Two, range};
-use super::model::Random;
+use super::model::seeded;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_meta::locks::list;
 use weft_meta::mutants::{Mutant, plant};
 use weft_proto::admin::LockState;
 use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply};
+use weft_types::random::Random;
 use weft_types::{ErrorKind, LockKind, LockOwner, LockRange, RequestNumber, SessionId};
 
 const BYTES: u64 = 24;
@@ -111,7 +112,7 @@ impl Reference {
 }
 
 fn run(seed: u64) -> Result<(), String> {
-    let mut random = Random::new(seed);
+    let mut random = seeded(seed);
     let mut two = Two::new();
     let mut reference = Reference::default();
     for step in 0..STEPS {

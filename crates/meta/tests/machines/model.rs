@@ -9,26 +9,15 @@ use weft_meta::view::View as _;
 use weft_proto::namespace::{
     AttributeChange, Credentials, Mutation, NamespaceReply, NewInode, Query, RenameMode, TimeChange,
 };
+use weft_types::random::Random;
 use weft_types::{ErrorKind, InodeNumber, ObjectId, SessionId, TruncateGeneration, VolumeId};
 
 const VOLUME: VolumeId = VolumeId(1);
 const ROOT: InodeNumber = InodeNumber::ROOT;
 
-/// SplitMix64.
-pub(super) struct Random(u64);
-
-impl Random {
-    pub const fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x2545_f491_4f6c_dd1d))
-    }
-
-    pub const fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
+/// Spreads small seeds apart.
+pub(super) const fn seeded(seed: u64) -> Random {
+    Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d))
 }
 
 /// What the namespace should be.
@@ -370,7 +359,7 @@ fn list(
 #[test]
 fn thousands_of_random_operations_agree_with_a_simple_model() {
     for seed in 0..8 {
-        let mut random = Random::new(seed);
+        let mut random = seeded(seed);
         let mut w = World::with_group(3, 3);
         let sessions = [w.session(), w.session()];
         let mut model = Model::default();

@@ -95,7 +95,7 @@ impl Clients {
             registers: BTreeMap::new(),
             flushed: BTreeMap::new(),
             next_value: 0,
-            random: Random(seed ^ 0x5eed),
+            random: Random::new(seed ^ 0x5eed),
             answered: 0,
         }
     }
@@ -120,7 +120,7 @@ impl Clients {
                 let done = |r: &Register| r.writes.iter().filter(|(_, w)| w.end.is_some()).map(|(v, _)| *v).collect();
                 Op::Flush { covers: self.registers.iter().map(|(place, r)| (*place, done(r))).collect() }
             }
-            _ => Op::Churn(self.random.next()),
+            _ => Op::Churn(self.random.next_u64()),
         }
     }
 
@@ -481,7 +481,7 @@ pub fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Result<u64, Str
         world.nodes.values_mut().for_each(|node| node.store.lost_hashes = Some([].into()));
     }
     let mut clients = Clients::new(seed);
-    let mut nemesis = Nemesis { random: Random(seed ^ 0xfa11), faults, next_us: 300_000 };
+    let mut nemesis = Nemesis { random: Random::new(seed ^ 0xfa11), faults, next_us: 300_000 };
     while world.now_ms() < 8_000 {
         world.run_ms(1);
         nemesis.work(&mut world);

@@ -124,7 +124,7 @@ impl World {
             now_us: 1,
             order: 0,
             queue: BinaryHeap::new(),
-            random: Random(seed),
+            random: Random::new(seed),
             meta: Meta::new(PG, members, in_sync, 2, 4),
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),

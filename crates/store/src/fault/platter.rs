@@ -7,7 +7,7 @@
 //!
 //! Responsible for: applying a trace, choosing, and laying the outcome out as real files. Must not know: formats.
 
-use super::random::Random;
+use super::Random;
 use super::recording_disk::{Inode, Names, Operation};
 use crate::disk::parent;
 use std::collections::{BTreeMap, BTreeSet};

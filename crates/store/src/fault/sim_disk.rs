@@ -12,8 +12,8 @@ mod writeback;
 
 pub use strays::Cached;
 
+use super::Random;
 use super::name_changes::{self, NameChange, Order};
-use super::random::Random;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage};
 use crate::inodes::Inodes;
 use std::collections::{BTreeMap, BTreeSet};

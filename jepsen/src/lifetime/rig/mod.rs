@@ -267,5 +267,5 @@ impl Cluster {
 }
 
 pub fn draw_format(random: &mut Random) -> Format {
-    [Format::Ext4, Format::Xfs][random.below(2)]
+    [Format::Ext4, Format::Xfs][random.index(2)]
 }

@@ -29,8 +29,8 @@ pub fn crash(turn: &mut Turn<'_>) -> Outcome {
 /// The second kill may hit the recovery from the first.
 pub fn crash_mount(turn: &mut Turn<'_>) -> Outcome {
     for _ in 0..3 {
-        let which = turn.random.below(2);
-        for signal in [if turn.random.below(6) == 0 { Signal::STOP } else { Signal::KILL }, Signal::KILL]
+        let which = turn.random.index(2);
+        for signal in [if turn.random.index(6) == 0 { Signal::STOP } else { Signal::KILL }, Signal::KILL]
             .into_iter()
             .take(1 + usize::from(turn.coin()))
         {
@@ -74,7 +74,7 @@ fn switch_off_all(turn: &mut Turn<'_>, signal: Option<Signal>, switch_off: fn(&m
     });
     turn.endure(&nodes, Symptom::None)?;
     while !nodes.is_empty() {
-        nodes.swap_remove(turn.random.below(nodes.len())).machine().switch_on()?;
+        nodes.swap_remove(turn.random.index(nodes.len())).machine().switch_on()?;
         turn.linger(1000);
     }
     Ok(())
@@ -101,13 +101,13 @@ pub fn pause(turn: &mut Turn<'_>) -> Outcome {
 pub fn starve(turn: &mut Turn<'_>) -> Outcome {
     let node = turn.victim()?;
     turn.impair(&node);
-    let (is_over, mut random) = (AtomicBool::new(false), Random::new(turn.random.draw()));
-    let longest_gap_ms = [300, 1000, 3000][random.below(3)];
+    let (is_over, mut random) = (AtomicBool::new(false), Random::new(turn.random.next_u64()));
+    let longest_gap_ms = [300, 1000, 3000][random.index(3)];
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 node.machine().signal(Signal::STOP);
-                sleep(Duration::from_millis(random.below(longest_gap_ms) as u64));
+                sleep(Duration::from_millis(random.index(longest_gap_ms) as u64));
                 node.machine().signal(Signal::CONT);
                 sleep(Duration::from_millis(longest_gap_ms as u64 / 5));
             }
@@ -125,13 +125,13 @@ pub fn partition(turn: &mut Turn<'_>) -> Outcome {
     let others = turn.cluster.nodes().into_iter().filter(|other| other.name != node.name);
     let others: Vec<String> = others.map(|other| other.machine().address.clone()).collect();
     let link = |other: &String| [Cut::between(&address, other), Cut::between(other, &address)];
-    let (how, cuts, symptom) = match turn.random.below(5) {
+    let (how, cuts, symptom) = match turn.random.index(5) {
         0 => ("from everybody", vec![Cut::from(&address), Cut::to(&address)], Symptom::Down),
         1 => ("for what it sends", vec![Cut::from(&address)], Symptom::Down),
         2 => ("for what it receives", vec![Cut::to(&address)], Symptom::None),
         // A node that joins meanwhile is not cut off from it.
         3 => ("from the nodes, but not from the hosts", others.iter().flat_map(link).collect(), Symptom::None),
-        _ => ("from one node", link(&others[turn.random.below(others.len())]).into(), Symptom::None),
+        _ => ("from one node", link(&others[turn.random.index(others.len())]).into(), Symptom::None),
     };
     note(format_args!("{} is cut off {how}", node.name));
     turn.endure(&[node], symptom)?;
@@ -224,7 +224,7 @@ pub fn dead_disk(turn: &mut Turn<'_>) -> Outcome {
     }
     turn.linger(2000);
     let mut machine = node.machine();
-    match turn.random.below(3) {
+    match turn.random.index(3) {
         0 => note(format_args!("{} goes on running", node.name)),
         1 => {
             note(format_args!("{} is restarted with its dead disk", node.name));

@@ -184,10 +184,10 @@ pub fn delete_snapshot(turn: &Turn<'_>, name: &str) -> Outcome {
 pub fn snapshot(turn: &mut Turn<'_>) -> Outcome {
     take_snapshot(turn)?;
     let mut snapshots = lock(&turn.life.history).snapshots.clone();
-    let keep = turn.random.below(MOST_SNAPSHOTS + 1);
+    let keep = turn.random.index(MOST_SNAPSHOTS + 1);
     while snapshots.len() > keep {
         turn.expect_progress()?;
-        let name = snapshots.remove(turn.random.below(snapshots.len()));
+        let name = snapshots.remove(turn.random.index(snapshots.len()));
         delete_snapshot(turn, &name)?;
     }
     Ok(())

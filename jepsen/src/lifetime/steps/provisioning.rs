@@ -32,7 +32,7 @@ fn label(cluster: &Cluster, class_of: impl Fn(usize) -> &'static str) -> Outcome
 }
 
 pub fn classes(turn: &mut Turn<'_>) -> Outcome {
-    let (cluster, slow) = (turn.cluster, turn.random.below(3));
+    let (cluster, slow) = (turn.cluster, turn.random.index(3));
     let set = |class: &'static str| ["volume", "set", VOLUME, "--class", class, "--no-wait"];
     label(cluster, |index| if index == slow { "hdd" } else { "ssd" })?;
     cluster.administer(&set("prefer-ssd"))?;
@@ -49,7 +49,7 @@ pub fn classes(turn: &mut Turn<'_>) -> Outcome {
 
 /// From four nodes on, votes and replicas move. The racks go again, because later steps add and remove nodes without regard to them.
 pub fn failure_domains(turn: &mut Turn<'_>) -> Outcome {
-    let (cluster, first) = (turn.cluster, turn.random.below(3));
+    let (cluster, first) = (turn.cluster, turn.random.index(3));
     let set = |node: &Node, domain: &str| {
         // Another step may remove the node meanwhile.
         let words = ["node", "set", node.name.as_str(), "--failure-domain", domain];
@@ -68,7 +68,7 @@ pub fn failure_domains(turn: &mut Turn<'_>) -> Outcome {
 pub fn lose_rack(turn: &mut Turn<'_>) -> Outcome {
     const RACKS: usize = 3;
     let (cluster, mut nodes) = (turn.cluster, turn.cluster.nodes());
-    let first = turn.random.below(nodes.len());
+    let first = turn.random.index(nodes.len());
     nodes.rotate_left(first);
     let set = |node: &Node, rack: &str| {
         cluster.administer(&["node", "set", node.name.as_str(), "--failure-domain", rack]).map(drop)

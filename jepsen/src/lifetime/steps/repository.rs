@@ -77,7 +77,7 @@ pub fn shrink(turn: &mut Turn<'_>) -> Outcome {
     };
     shell(r#"head -c 6M /dev/urandom > "$1"; dd if="$1" of="$2" bs=1M conv=fsync"#)?;
     for round in 0..ROUNDS {
-        let cut = (4 << 20) + turn.random.below(1 << 20);
+        let cut = (4 << 20) + turn.random.index(1 << 20);
         shell(&format!(
             r#"for file; do truncate -s {cut} "$file"; echo {round} | dd of="$file" bs=1M seek=6 conv=notrunc,fsync; done"#
         ))?;

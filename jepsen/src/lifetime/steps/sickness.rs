@@ -102,7 +102,7 @@ pub fn flapping_link(turn: &mut Turn<'_>) -> Outcome {
 }
 
 pub fn half_cut_host(turn: &mut Turn<'_>) -> Outcome {
-    let (node, which, way) = (turn.victim()?, turn.random.below(2), turn.random.below(3));
+    let (node, which, way) = (turn.victim()?, turn.random.index(2), turn.random.index(3));
     turn.impair(&node);
     let (host, address) = (lock(&turn.life.hosts)[which].address.clone(), node.machine().address.clone());
     let directions = [(&host, &address), (&address, &host)];

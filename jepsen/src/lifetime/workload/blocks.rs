@@ -127,16 +127,16 @@ impl Image {
 impl Worker for Image {
     fn step(&mut self, pulse: &Pulse) -> Result<(), String> {
         let chunk = (self.last_write % CHUNKS as u64) as usize * CHUNK_BLOCKS;
-        let (first, count) = match self.random.below(64) {
+        let (first, count) = match self.random.index(64) {
             0 => (chunk, CHUNK_BLOCKS),
             1..=3 => (self.versions.len(), 1),
-            _ => (chunk + self.random.below(CHUNK_BLOCKS), 1 + self.random.below(3)),
+            _ => (chunk + self.random.index(CHUNK_BLOCKS), 1 + self.random.index(3)),
         };
         self.write(first, count, pulse)?;
-        if self.random.below(8) == 0 {
+        if self.random.index(8) == 0 {
             self.sync(pulse)?;
         }
-        let index = if self.random.below(2) == 0 { first } else { self.random.below(self.versions.len()) };
+        let index = if self.random.index(2) == 0 { first } else { self.random.index(self.versions.len()) };
         (0..2).try_for_each(|mount| self.verify_block(mount, index, pulse))
     }
 

@@ -86,14 +86,14 @@ impl Names {
 
 impl Worker for Names {
     fn step(&mut self, pulse: &Pulse) -> Result<(), String> {
-        let mount = self.random.below(2);
+        let mount = self.random.index(2);
         let directory = self.directory(mount);
         self.last_number += 1;
-        let existing = self.files.iter().nth(self.random.below(MOST_NAMES)).map(|(name, file)| (name.clone(), *file));
+        let existing = self.files.iter().nth(self.random.index(MOST_NAMES)).map(|(name, file)| (name.clone(), *file));
         let file = existing.as_ref().map_or(self.last_number, |(_, file)| *file);
         let name = format!("{file}-{}", self.last_number);
         let path = directory.join(&name);
-        match (existing, self.random.below(4)) {
+        match (existing, self.random.index(4)) {
             (None, _) => {
                 let new = pulse.call(format_args!("create {name}"), || File::create_new(&path))?;
                 pulse.call(format_args!("write {name}"), || new.write_all_at(&contents(file), 0))?;

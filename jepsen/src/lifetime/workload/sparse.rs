@@ -82,7 +82,7 @@ impl SparseFile {
 impl Worker for SparseFile {
     fn step(&mut self, pulse: &Pulse) -> Result<(), String> {
         self.steps += 1;
-        let ([chunk, verified], version) = ([(); 2].map(|()| self.random.below(CHUNKS)), Some(self.steps));
+        let ([chunk, verified], version) = ([(); 2].map(|()| self.random.index(CHUNKS)), Some(self.steps));
         if self.steps.is_multiple_of(STEPS_BETWEEN_CUTS) {
             self.cut(chunk, pulse)?;
         } else {

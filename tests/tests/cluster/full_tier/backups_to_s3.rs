@@ -211,7 +211,7 @@ fn bytes_sent_for_a_percent_of_10_gb_beside_restic() {
     write(BLOCKS / 3, BLOCKS / 100);
     let [contiguous, _] = measure("contiguous 1 %");
     let mut random = Random::new(1);
-    (0..BLOCKS / 100).for_each(|_| write(random.below(BLOCKS as usize) as u64, 1));
+    (0..BLOCKS / 100).for_each(|_| write(random.index(BLOCKS as usize) as u64, 1));
     let [scattered, _] = measure("scattered 1 %");
     assert!(contiguous < full / 90 && scattered < full / 6);
     drop(image);

@@ -46,7 +46,7 @@ fn copy_threads_keep_every_byte_through_take_overs_crashes_and_a_corrupt_replica
         let (mut random, mut found) =
             (Random::new(reader), vec![0; if reader < LARGE_READERS { 1 << 20 } else { 4096 }]);
         while !is_over.load(Ordering::Relaxed) {
-            let offset = random.below(SIZE_BYTES - found.len());
+            let offset = random.index(SIZE_BYTES - found.len());
             disk.read_exact_at(&mut found, offset as u64).unwrap();
             assert!(found == bytes[offset..offset + found.len()], "{} bytes at {offset} are wrong", found.len());
             reads.fetch_add(1, Ordering::Relaxed);

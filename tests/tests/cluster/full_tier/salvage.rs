@@ -65,7 +65,7 @@ fn random_history(cluster: &Cluster, random: &mut Random) -> (BTreeMap<String, V
     fs::write(mount.join("web/0"), &files["web/0"]).unwrap();
     for step in 1..=60 {
         let live: Vec<String> = files.keys().filter(|name| name.starts_with("web/")).cloned().collect();
-        let (name, offset) = (&live[random.below(live.len())], random.below(IMAGE_BYTES - (1 << 20)));
+        let (name, offset) = (&live[random.index(live.len())], random.index(IMAGE_BYTES - (1 << 20)));
         match step % 15 {
             5 => {
                 typist.ok(&format!("snapshot create vms/web s{step}"));
@@ -75,7 +75,7 @@ fn random_history(cluster: &Cluster, random: &mut Random) -> (BTreeMap<String, V
                 cuts.clear();
             }
             10 => {
-                let source = files.keys().nth(random.below(files.len())).unwrap().clone();
+                let source = files.keys().nth(random.index(files.len())).unwrap().clone();
                 typist.ok(&format!("image clone vms/{source} vms/web/{step}"));
                 files.insert(format!("web/{step}"), files[&source].clone());
             }
@@ -86,7 +86,7 @@ fn random_history(cluster: &Cluster, random: &mut Random) -> (BTreeMap<String, V
                 cuts.entry(name.clone()).and_modify(|cut| *cut = offset.min(*cut)).or_insert(offset);
             }
             _ => {
-                let bytes = noise(step, 1 + random.below(1 << 20));
+                let bytes = noise(step, 1 + random.index(1 << 20));
                 overwrite(&mount.join(name), offset as u64, &bytes);
                 files.get_mut(name).unwrap()[offset..][..bytes.len()].copy_from_slice(&bytes);
             }
@@ -98,13 +98,13 @@ fn random_history(cluster: &Cluster, random: &mut Random) -> (BTreeMap<String, V
 
 fn damage(disk: &Path, random: &mut Random) {
     let names = ["state", "superblock", "hashes", "index.a", "index.b", "data/1.0", "journal/0000"];
-    let path = disk.join(names[random.below(names.len())]);
+    let path = disk.join(names[random.index(names.len())]);
     let Ok(file) = File::options().write(true).open(&path) else { return };
-    if random.below(4) == 0 {
+    if random.index(4) == 0 {
         return fs::remove_file(path).unwrap();
     }
     let span = file.metadata().unwrap().len().min(if path.ends_with("1.0") { 64 << 20 } else { 256 << 10 });
-    (0..20).for_each(|_| file.write_all_at(b"damage", random.below(span as usize - 6) as u64).unwrap());
+    (0..20).for_each(|_| file.write_all_at(b"damage", random.index(span as usize - 6) as u64).unwrap());
 }
 
 /// Returns where the first reported range begins.
@@ -167,11 +167,11 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
 
     let mut were_flawed = Vec::new();
     for _ in 0..12 {
-        damage(&disks[random.below(3)], &mut random);
-        let subset = 1 + random.below(7);
+        damage(&disks[random.index(3)], &mut random);
+        let subset = 1 + random.index(7);
         let chosen: Vec<PathBuf> = (0..3).filter(|at| subset >> at & 1 == 1).map(|at| disks[at].clone()).collect();
         for _ in 0..3 {
-            let (name, expected) = files.iter().nth(random.below(files.len())).unwrap();
+            let (name, expected) = files.iter().nth(random.index(files.len())).unwrap();
             were_flawed.push(check_copy(name, expected, &chosen, &target).is_some());
         }
     }

@@ -96,13 +96,13 @@ impl Disk {
             for piece in pieces(8) {
                 self.write(image, piece, MIB_BLOCKS, Readers::Clients);
                 for (object, chunks) in [(layer, 200), (IMAGES[0], CHUNKS as usize)].repeat(10) {
-                    self.write(object, (random.below(chunks) as u32, random.below(1024) as u16), 1, Readers::Clients);
+                    self.write(object, (random.index(chunks) as u32, random.index(1024) as u16), 1, Readers::Clients);
                 }
             }
             kept.extend([image, layer]);
             for object in kept.clone() {
                 let ((pg, chunk), range) =
-                    (place(object, random.below(8) as u32), BlockRange::new(BlockIndex(random.below(900) as u16), 100));
+                    (place(object, random.index(8) as u32), BlockRange::new(BlockIndex(random.index(900) as u16), 100));
                 self.commit(
                     pg,
                     Effect::Discard { chunk, range, generation: TruncateGeneration(0) },
@@ -111,7 +111,7 @@ impl Disk {
                 );
             }
             while kept.len() > 14 {
-                let object = ObjectId(kept.swap_remove(random.below(kept.len())));
+                let object = ObjectId(kept.swap_remove(random.index(kept.len())));
                 (0..GROUPS).for_each(|index| {
                     self.commit(
                         PgId { volume: VOLUME, index },

@@ -79,7 +79,7 @@ impl Bench {
         self.weft.ok("snapshot create vms/site/vm one");
         let mut random = Random::new(1);
         for _ in 0..IMAGE_BLOCKS / 100 {
-            overwrite(&disk, random.below(IMAGE_BLOCKS) as u64 * 4096, &pattern(random.draw(), 0, 4096));
+            overwrite(&disk, random.index(IMAGE_BLOCKS) as u64 * 4096, &pattern(random.next_u64(), 0, 4096));
         }
         self.weft.ok("snapshot create vms/site/vm two");
         self.weft.ok(&format!("snapshot export vms one {}", self.file("one")));

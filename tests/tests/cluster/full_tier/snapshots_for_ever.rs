@@ -33,14 +33,14 @@ fn take_and_delete(rounds: usize) {
         }
         for (name, file, bytes) in &mut files {
             if *name == "state" || round % 50 == 7 {
-                let (cut, size_bytes) = (bytes.len() - 1 - random.below(9000), bytes.len() - random.below(2) * 50);
+                let (cut, size_bytes) = (bytes.len() - 1 - random.index(9000), bytes.len() - random.index(2) * 50);
                 for size_bytes in [cut, size_bytes] {
                     file.set_len(size_bytes as u64).unwrap();
                     bytes.resize(size_bytes, 0);
                 }
             }
             for is_write in [false, true] {
-                let (at, length) = (random.below(bytes.len() - 20_000), 1 + random.below(20_000));
+                let (at, length) = (random.index(bytes.len() - 20_000), 1 + random.index(20_000));
                 let new = if is_write { noise(round as u64 + 2, length) } else { vec![0; length] };
                 if is_write {
                     file.write_all_at(&new, at as u64).unwrap()

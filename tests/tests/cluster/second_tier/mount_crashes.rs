@@ -136,11 +136,11 @@ fn programs_see_a_pause_and_no_error_when_the_processes_of_their_mount_die() {
     let [_, appended, _] = under_load(host.mount(), |go_on| {
         for kill in 0..KILLS {
             go_on();
-            std::thread::sleep(Duration::from_millis(random.below(40) as u64));
+            std::thread::sleep(Duration::from_millis(random.index(40) as u64));
             kill_process(worker_of(supervisor), Signal::KILL).unwrap();
             if kill % 5 == 4 {
                 // During its recovery.
-                std::thread::sleep(Duration::from_millis(20 + random.below(200) as u64));
+                std::thread::sleep(Duration::from_millis(20 + random.index(200) as u64));
                 kill_process(worker_of(supervisor), Signal::KILL).unwrap();
             }
         }

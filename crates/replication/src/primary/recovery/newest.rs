@@ -61,7 +61,7 @@ mod tests {
     fn the_latest_change_of_each_byte_wins_in_any_order() {
         let chunk = ChunkId { object: ObjectId(1), index: ChunkIndex(0) };
         for seed in 0..500 {
-            let mut random = Random(seed);
+            let mut random = Random::new(seed);
             let changes: Vec<(u64, Range<u32>)> = (1..=8)
                 .map(|at| {
                     let start = random.below(30) as u32;

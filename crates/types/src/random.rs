@@ -1,4 +1,4 @@
-//! A small deterministic generator, so that one seed decides a whole run on every platform.
+//! Test support: numbers from a seed, the same on every machine. Recorded seeds depend on the sequence.
 
 /// SplitMix64. Source: Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014.
 #[derive(Clone, Debug)]
@@ -23,6 +23,11 @@ impl Random {
     /// Below `bound`; zero when the bound is zero.
     pub const fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next_u64() % bound }
+    }
+
+    /// An index into a list of this length, which is not zero.
+    pub const fn index(&mut self, length: usize) -> usize {
+        (self.next_u64() % length as u64) as usize
     }
 
     /// True `percent` times in a hundred.
