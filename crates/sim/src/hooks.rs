@@ -35,7 +35,7 @@ pub fn turn_ended(world: &mut World, id: NodeId) {
     world.oracles.progress.record_minimum(&world.cluster, id);
     world.oracles.space.sample_fullness(&world.mix, &mut world.cluster, id);
     world.oracles.space.check_journal_share(&world.cluster, &mut world.report, id);
-    recovery::check_trailers(&world.cluster, &mut world.report, id);
+    recovery::check_no_false_damage(&world.cluster, &mut world.report, id);
     world.oracles.leaks.check_deleted_replicas(&world.cluster, &mut world.report, id);
     crate::pairs::local::look_at_scrub(world, id);
 }

@@ -16,7 +16,7 @@ use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
 use weft_meta::replay;
 use weft_proto::provisioning::ProvisioningChange;
-use weft_store::{DeviceSpeed, Geometry, NewFormat, StoreConfig};
+use weft_store::{DeviceSpeed, Geometry, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
 
 /// So short that files leave the trash while the faults go on.
@@ -47,27 +47,21 @@ pub fn build(world: &mut World, options: &Options) {
     metadata::commit(world, &Command::SetVoters { voters: world.cluster.voters().clone() });
     for id in 1..=mix.nodes {
         let clock = random_clock(world);
-        let Mix { segment_bytes, open_chunks, checked_chunks, staged_bytes, page_bytes, spare_files, .. } = mix;
+        let Mix { segment_bytes, open_chunks, staged_bytes, page_bytes, cuts_above_chunks, .. } = mix;
         let config = StoreConfig {
             segment_bytes,
             open_chunks,
-            checked_chunks,
             staged_bytes,
             page_bytes,
-            spare_files,
             backlog_bytes: mix.backlog_bytes,
             deferred_blocks: mix.deferred_blocks,
             reads_trailers_elsewhere: mix.backlog_bytes > 0,
-            owner_never_waits: mix.backlog_bytes > 0 && mix.slots_from_ms.is_some(),
-            cuts_above_chunks: 0,
+            owner_never_waits: mix.backlog_bytes > 0,
+            cuts_above_chunks,
+            direct_blocks: if mix.direct_writes { StoreConfig::small().direct_blocks } else { u16::MAX },
             device_speed: if mix.external_journals { DeviceSpeed::Slow } else { DeviceSpeed::Fast },
             unmeasured_bytes: mix.unmeasured_bytes,
-            swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
-            new_format: if mix.slots_from_ms == Some(0) && mix.earlier_release.is_none() {
-                NewFormat::Slots
-            } else {
-                NewFormat::ChunkFiles
-            },
+            swept_chunks: 8,
             geometry: Geometry { least_pages_per_chunk: mix.hash_pages_per_chunk, ..StoreConfig::small().geometry },
             ..StoreConfig::small()
         };
@@ -86,9 +80,6 @@ pub fn build(world: &mut World, options: &Options) {
         }
         world.cluster.add_node(node);
         process::start_node(world, NodeId(id));
-    }
-    if let Some(from_ms) = mix.slots_from_ms.filter(|from_ms| *from_ms > 0) {
-        world.after(from_ms * crate::world::MS, "disks may be converted", crate::cluster::node::control::allow_slots);
     }
     links::start(world);
     metadata::start(world);

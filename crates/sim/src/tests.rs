@@ -15,8 +15,7 @@ pub(crate) fn check_scenario(name: &str) {
     let scenario = Scenario::named(name).unwrap();
     assert!(!scenario.reaches.is_empty(), "{name} names no critical state");
     let options = Options { scenario: Some(scenario), features: Some(Features::production()), ..Options::default() };
-    let stats = passes(1, &options).stats;
-    assert_eq!(stats.get("starts with chunk files"), 0, "{name} has to run on the disk format of a new cluster");
+    passes(1, &options);
 }
 
 #[test]

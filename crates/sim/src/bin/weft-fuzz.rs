@@ -29,7 +29,7 @@ struct Arguments {
     /// Play this scenario in every seed (`plan/catalog.rs`).
     #[arg(long, alias = "aimed", value_parser = Scenario::named)]
     scenario: Option<&'static Scenario>,
-    /// Use these features in every seed: `production,snapshots`, `production,-slots` or `none` (`plan/features.rs`).
+    /// Use these features in every seed: `production,snapshots`, `production,-trash` or `none` (`plan/features.rs`).
     #[arg(long)]
     features: Option<Features>,
     /// Run each seed's plan with other delays and client operations.

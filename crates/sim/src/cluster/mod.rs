@@ -38,7 +38,7 @@ pub struct Cluster {
     links: Links,
     metadata: Metadata,
     raft_entries: RaftEntries,
-    /// Nodes whose chunk files a fault has damaged.
+    /// Nodes whose stored chunks a fault has damaged.
     damaged: BTreeSet<NodeId>,
     /// Nodes that an operator has removed.
     removed: BTreeSet<NodeId>,

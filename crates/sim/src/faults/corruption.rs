@@ -8,13 +8,13 @@ use crate::cluster::node::chunks::{self, HASHES_FILE, INDEX_COPY};
 use crate::cluster::node::process;
 use crate::workloads::{BLOCKS, CHUNK_BYTES, FIRST_OBJECT, REGISTER_OBJECTS};
 use crate::world::World;
-use weft_store::fault::{Random, SimDisk};
+use weft_store::fault::Random;
 use weft_store::{ChunkLocation, Disk as _};
 use weft_types::{BLOCK_SIZE, NodeId};
 
-/// Now and then a fault hits the hashes or the index of a disk with slots.
-fn other_file(disk: &SimDisk, random: &mut Random) -> Option<&'static str> {
-    chunks::has_slots(disk).then(|| [HASHES_FILE, INDEX_COPY].get(random.below(6) as usize).copied())?
+/// Now and then a fault hits the hashes or the index.
+fn other_file(random: &mut Random) -> Option<&'static str> {
+    [HASHES_FILE, INDEX_COPY].get(random.below(6) as usize).copied()
 }
 
 pub(super) fn corrupt_chunk(world: &mut World, id: NodeId, choice: u64, flip: bool) {
@@ -26,7 +26,7 @@ pub(super) fn corrupt_chunk(world: &mut World, id: NodeId, choice: u64, flip: bo
     let mut random = Random::new(choice);
     let blocks = &files[random.below(files.len() as u64) as usize].1.blocks;
     let offset = random.below(u64::from(CHUNK_BYTES));
-    let (path, offset) = match other_file(&node.disk, &mut random) {
+    let (path, offset) = match other_file(&mut random) {
         Some(path) => (path, offset),
         None => (blocks.path.as_str(), blocks.offset_bytes + offset),
     };
@@ -51,12 +51,12 @@ pub(super) fn misdirect_write(world: &mut World, id: NodeId, choice: u64, lost: 
     let (good, block) = (random.below(3), random.below(u64::from(BLOCKS)));
     let data_bytes = u64::from(CHUNK_BYTES);
     let below = if random.chance(50) { data_bytes } else { u64::MAX };
-    let in_trailers = below > data_bytes && random.chance(30);
+    let in_hashes = below > data_bytes && random.chance(30);
     let offset = block * weft_types::BLOCK_SIZE as u64;
-    let hashes = to.hashes.get(block as usize % 2).filter(|_| in_trailers);
+    let hashes = to.hashes.get(block as usize % 2).filter(|_| in_hashes);
     let (to, offset) =
         hashes.map_or((&to.blocks.path, to.blocks.offset_bytes + offset), |hashes| (&hashes.path, hashes.offset_bytes));
-    let from = other_file(&node.disk, &mut random).unwrap_or(&from.blocks.path);
+    let from = other_file(&mut random).unwrap_or(&from.blocks.path);
     let done = if lost {
         node.disk.lose_write(from, below, good)
     } else {
@@ -68,7 +68,7 @@ pub(super) fn misdirect_write(world: &mut World, id: NodeId, choice: u64, lost: 
     }
 }
 
-/// Flips a bit in every chunk file of a node, if each group has another up-to-date replica and no node is damaged
+/// Flips a bit in every chunk of a node, if each group has another up-to-date replica and no node is damaged
 /// yet. A third replica may be in resync.
 pub(super) fn corrupt_all_chunks(world: &mut World, id: NodeId, choice: u64) {
     let map = std::sync::Arc::clone(world.cluster.map());
@@ -137,13 +137,13 @@ pub(super) fn flip_registers(world: &mut World, id: NodeId, choice: u64) {
     }
 }
 
-pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms: u64) {
+pub(super) fn lose_hashes(world: &mut World, id: NodeId, choice: u64, back_ms: u64) {
     let files = registers(&world.cluster, id);
     if files.is_empty() || !may_damage(world, id) {
         return;
     }
     let (mut random, mut which) = (Random::new(choice), Random::new(!choice));
-    // Or the process goes on, and finds it when it opens the file again.
+    // Or the process goes on, and finds it when it reads the page again.
     let killed = which.chance(60);
     if killed {
         process::crash(world, id, false);
@@ -151,10 +151,11 @@ pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms:
     for _ in 0..1 + random.below(3) {
         let chunk = &files[random.below(files.len() as u64) as usize];
         let Some(node) = world.cluster.node(id) else { return };
-        // Both, or one of them, which may be the one that counts. What is flipped twice is whole again.
-        let slots = [0..2, 0..1, 1..2][which.below(3) as usize].clone();
-        let count = if slots == (0..2) { "chunks that lose both trailers" } else { "chunks that lose a trailer" };
-        let lost = slots
+        // The first two pages of its hashes, or one of them. What is flipped twice is whole again.
+        let pages = [0..2, 0..1, 1..2][which.below(3) as usize].clone();
+        let count =
+            if pages == (0..2) { "chunks that lose two pages of hashes" } else { "chunks that lose a page of hashes" };
+        let lost = pages
             .into_iter()
             .all(|number| chunk.hashes.get(number).is_some_and(|hashes| node.medium.flip_in(hashes, 16, 1)));
         world.report.add(count, u64::from(lost));
@@ -164,7 +165,7 @@ pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms:
     }
 }
 
-/// Removes chunk files, as a file system repair or a careless operator would.
+/// Removes data files, as a file system repair or a careless operator would.
 pub(super) fn lose_files(world: &mut World, id: NodeId, choice: u64, back_ms: u64) {
     let files = register_files(&world.cluster, id);
     if files.is_empty() || !may_damage(world, id) {
@@ -184,7 +185,7 @@ pub(super) fn lose_files(world: &mut World, id: NodeId, choice: u64, back_ms: u6
     let gone = lost.filter(|path| node.medium.remove(path)).count();
     // Without faults a simulated disk syncs.
     let _ = node.disk.sync_dir(&dir);
-    world.report.add("chunk files that vanish", gone as u64);
+    world.report.add("data files that vanish", gone as u64);
     if killed {
         process::restart_later(world, id, back_ms);
     }

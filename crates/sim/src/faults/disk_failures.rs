@@ -16,9 +16,9 @@ pub enum DiskFault {
     Foreign { node: u64, back_ms: u64 },
     /// Bits of every register flip on the disk of a primary.
     Rot { choice: u64 },
-    /// Chunks of registers lose trailers. A process finds that when it is started again, or opens a file again.
-    Trailers { node: u64, choice: u64, back_ms: u64 },
-    /// Files of registers are gone, name and all: some of them, or all of a directory. Found as lost trailers are.
+    /// Chunks of registers lose pages of hashes. A process finds that when it is started again, or reads a page again.
+    Hashes { node: u64, choice: u64, back_ms: u64 },
+    /// Files of registers are gone, name and all: some of them, or all of a directory. Found as lost hashes are.
     Files { node: u64, choice: u64, back_ms: u64 },
     /// The power goes, and of what no sync made durable one sector of each file is lost, in the midst of the rest. The next
     /// process is killed when it has written so much to its journal.
@@ -29,9 +29,7 @@ pub(super) fn inject(world: &mut World, fault: DiskFault) {
     match fault {
         DiskFault::FailsAndStays { node, syncs, back_ms } => fail_and_stay(world, NodeId(node), syncs, back_ms),
         DiskFault::Foreign { node, back_ms } => insert_foreign_disk(world, NodeId(node), back_ms),
-        DiskFault::Trailers { node, choice, back_ms } => {
-            corruption::lose_trailers(world, NodeId(node), choice, back_ms)
-        }
+        DiskFault::Hashes { node, choice, back_ms } => corruption::lose_hashes(world, NodeId(node), choice, back_ms),
         DiskFault::Files { node, choice, back_ms } => corruption::lose_files(world, NodeId(node), choice, back_ms),
         DiskFault::Gap { node, sector, back_ms, written_bytes } => {
             journals::leave_gap(world, NodeId(node), sector, back_ms, written_bytes);

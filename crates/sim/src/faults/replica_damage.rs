@@ -1,22 +1,18 @@
 //! Faults that hit replicas by their role in the first group, and nodes within a checkpoint, for the scenarios of
-//! trailers and repairs.
+//! lost hashes and repairs.
 //!
 //! Guarantees: each block keeps an intact replica on a running node; damage is repaired or the disk is replaced; a run
 //! without these faults draws nothing here.
 
 use super::{corruption, scattered_damage};
 use crate::cluster::Cluster;
-use crate::cluster::node::{SimNode, chunks, process};
+use crate::cluster::node::{SimNode, process};
 use crate::world::{MS, World};
 use std::collections::BTreeSet;
 use weft_store::disk::OpenMode;
-use weft_store::fault::Fate;
 use weft_store::{Disk as _, DiskFile as _};
 use weft_types::{DiskId, NodeId};
 
-/// What a store keeps of the trailers that it has written, beside the chunk files.
-const INVENTORY: &str = "inventory";
-const CHUNKS: &str = "chunks";
 /// A killed node restarts after this time.
 const BACK_MS: u64 = 20;
 /// By then it is a member again that others may ask.
@@ -35,15 +31,15 @@ pub struct CheckpointFaults {
 pub enum Damage {
     /// A backup's process is killed, and starts anew.
     Restart,
-    /// The disk of the same backup loses the trailers of all registers. Its process finds that when it opens a file again.
-    Trailers,
+    /// The disk of the same backup loses the hashes of all registers. Its process finds that when it reads a page again.
+    Hashes,
     /// The other backup is killed, and stays away.
     OtherAway { ms: u64 },
-    /// A backup's disk has lost what it was told to write to registers in this time, with what trailers and inventory say of it, as its next
-    /// process finds. Then blocks rot at the primary, and soon the disk is replaced.
+    /// A backup's disk has lost what it was told to write to registers in this time, as its next process finds.
+    /// Then blocks rot at the primary, and soon the disk is replaced.
     Forgets { ms: u64 },
-    /// A node ends when this has happened to a chunk file, and what its checkpoint does next has not.
-    WithinCheckpoint { node: u64, when: Fate, killed: bool, back_ms: u64 },
+    /// A node ends within a checkpoint, before the names that it has changed are durable.
+    WithinCheckpoint { node: u64, killed: bool, back_ms: u64 },
     /// Blocks and pages of hashes go bad on all replicas. Faults with the same `layout` spare the same replica of each block.
     Scattered { layout: u64, choice: u64 },
 }
@@ -62,13 +58,10 @@ struct Parts {
 
 pub(super) fn inject(world: &mut World, damage: Damage) {
     match damage {
-        Damage::WithinCheckpoint { node, when, killed, back_ms } => {
+        Damage::WithinCheckpoint { node, killed, back_ms } => {
             let id = NodeId(node);
-            match world.cluster.node(id) {
-                // Slots have no names that come and go.
-                Some(node) if chunks::has_slots(&node.disk) => node.disk.power_off_at_names(),
-                Some(node) => node.disk.power_off_when(when, CHUNKS),
-                None => {}
+            if let Some(node) = world.cluster.node(id) {
+                node.disk.power_off_at_names();
             }
             if killed {
                 world.faults.checkpoints.crash_only.insert(id);
@@ -77,7 +70,7 @@ pub(super) fn inject(world: &mut World, damage: Damage) {
         }
         Damage::Scattered { layout, choice } => scattered_damage::inject(world, layout, choice),
         Damage::Forgets { ms } => forget_writes(world, ms),
-        Damage::Restart | Damage::Trailers | Damage::OtherAway { .. } => {
+        Damage::Restart | Damage::Hashes | Damage::OtherAway { .. } => {
             let Some(parts) = roles(&world.cluster).filter(|parts| !world.cluster.is_damaged(parts.primary)) else {
                 return world.report.count("damage withheld");
             };
@@ -90,7 +83,7 @@ pub(super) fn inject(world: &mut World, damage: Damage) {
                     process::crash(world, parts.other, true);
                     process::restart_later(world, parts.other, ms);
                 }
-                _ => lose_all_trailers(world, parts.damaged),
+                _ => lose_all_hashes(world, parts.damaged),
             }
         }
     }
@@ -118,19 +111,19 @@ fn roles(cluster: &Cluster) -> Option<Parts> {
     (!cluster.is_damaged(other)).then_some(Parts { primary, damaged, other })
 }
 
-fn lose_all_trailers(world: &mut World, id: NodeId) {
+fn lose_all_hashes(world: &mut World, id: NodeId) {
     let files = corruption::registers(&world.cluster, id);
     if world.cluster.node(id).is_some() {
         world.cluster.mark_damaged(id);
     }
     let Some(node) = world.cluster.node(id) else { return };
     // Another byte each time: what is flipped twice is whole again.
-    let byte = 16 + world.report.counted("backups that lose trailers") % 64;
+    let byte = 16 + world.report.counted("backups that lose hashes") % 64;
     for chunk in &files {
         let lost = chunk.hashes.iter().all(|hashes| node.medium.flip_in(hashes, byte, 1));
-        world.report.add("chunks that lose both trailers", u64::from(lost));
+        world.report.add("chunks that lose all hashes", u64::from(lost));
     }
-    world.report.count("backups that lose trailers");
+    world.report.count("backups that lose hashes");
 }
 
 /// Hits the secondary that the primary asks first for a repair.
@@ -178,8 +171,7 @@ fn leads_first_group(cluster: &Cluster, id: NodeId) -> bool {
 }
 
 fn contents_of_registers(cluster: &Cluster, id: NodeId) -> Contents {
-    let mut files = corruption::register_files(cluster, id);
-    files.push(INVENTORY.to_owned());
+    let files = corruption::register_files(cluster, id);
     let Some(node) = cluster.node(id) else { return Vec::new() };
     let read = |path: &String| {
         let file = node.disk.open(path, OpenMode::ReadOnly).ok()?;

@@ -1,4 +1,4 @@
-//! Bad blocks and bad pages of hashes on all replicas at once, so that no replica is whole (design 5.15). Only for disks with slots.
+//! Bad blocks and bad pages of hashes on all replicas at once, so that no replica is whole (design 5.15).
 //!
 //! Guarantees: each block has a keeper, which is the same for the whole run. On that replica neither the block nor its page of hashes is hit.
 

@@ -1,6 +1,6 @@
 //! The checks at the end of a run, when the cluster is healthy and idle.
 
-use super::leaks::{LEFTOVERS_GO_WITHIN, check_no_empty_files};
+use super::leaks::{LEFTOVERS_GO_WITHIN, check_no_empty_chunks};
 use super::{answers, contents, feature_levels, leaks, liveness, repairs, snapshots};
 use crate::cluster::node::{CLUSTER, process};
 use crate::cluster::raft_writes;
@@ -8,7 +8,7 @@ use crate::failure::Oracle;
 use crate::workloads::operations;
 use crate::world::{SECOND, World};
 use weft_store::disk::OpenMode;
-use weft_store::{Disk as _, DiskFile as _, Expected, Store, StoreConfig};
+use weft_store::{Disk as _, DiskFile as _, Expected, Store};
 use weft_types::NodeId;
 
 /// Longest wait for operations that were begun before.
@@ -39,7 +39,7 @@ pub fn check_healed_cluster(world: &mut World) {
     let by = world.now() + patience;
     let mut verdict = Ok(());
     world.run(by, |world| {
-        // The first look may get a cached trailer and evict it. Only the second then finds the damage on the disk.
+        // The first look may get a cached page of hashes and evict it. Only the second then finds the damage on the disk.
         verdict = (0..2).try_for_each(|_| contents::check_replicas_equal(&world.cluster));
         verdict.is_ok()
     });
@@ -71,7 +71,7 @@ pub fn check_healed_cluster(world: &mut World) {
     raft_writes::check_logs_reopen(world);
 }
 
-/// Every disk opens once more, with all its trailers and its full ballast.
+/// Every disk opens once more, with all its hashes and its full ballast.
 fn check_disks_reopen(world: &mut World) -> Result<(), String> {
     let ids: Vec<NodeId> = world.cluster.present_nodes().map(|node| node.id).collect();
     for id in ids {
@@ -79,15 +79,15 @@ fn check_disks_reopen(world: &mut World) -> Result<(), String> {
         let Some(node) = world.cluster.node(id) else { continue };
         for (disk_id, disk) in node.disks() {
             let expected = Expected { cluster: CLUSTER, disk: Some(disk_id), node: Some(id) };
-            let config = StoreConfig { checked_chunks: usize::MAX, ..node.store_config.clone() };
-            let opened = Store::open(disk.clone(), expected, config);
+            let opened = Store::open(disk.clone(), expected, node.store_config.clone());
             if opened.is_err() && world.oracles.recovery.may_be_refused(disk_id) {
                 continue;
             }
-            let (mut store, report) =
+            let (mut store, _) =
                 opened.map_err(|error| format!("the disk of node {id} does not open at the end: {error}"))?;
-            if !world.cluster.is_damaged(id) && !report.damaged_chunks.is_empty() {
-                return Err(format!("node {id} misses trailers of {:?} at the end", report.damaged_chunks));
+            let damaged = store.known_damage().chunks;
+            if !world.cluster.is_damaged(id) && damaged > 0 {
+                return Err(format!("node {id} has {damaged} damaged chunks at the end"));
             }
             let ballast = disk.open("ballast", OpenMode::Existing).and_then(|file| file.len());
             let length = ballast.map_err(|error| format!("node {id} has no ballast: {error}"))?;
@@ -95,7 +95,7 @@ fn check_disks_reopen(world: &mut World) -> Result<(), String> {
                 return Err(format!("the ballast of node {id} has {length} bytes, with room for all of it"));
             }
             if !world.cluster.is_damaged(id) {
-                let looked = check_no_empty_files(disk, &mut store);
+                let looked = check_no_empty_chunks(disk, &mut store);
                 looked.map_err(|what| format!("the disk of node {id}: {what}"))?;
             }
         }

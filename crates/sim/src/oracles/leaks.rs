@@ -2,12 +2,11 @@
 //!
 //! Once the cluster is idle, every stored object belongs to an inode or awaits deletion, and after a while no disk
 //! keeps a replica of a group that has moved away. Objects that workloads use without a file are exempt. No replica is
-//! deleted that the cluster may need (decision 0032). No object keeps more than one empty chunk file (decision 0031).
+//! deleted that the cluster may need (decision 0032). No object keeps more than one empty chunk.
 //! Must not know: how deletions are carried out.
 
 use super::contents;
 use crate::cluster::Cluster;
-use crate::cluster::node::disks::is_chunk_file;
 use crate::failure::Oracle;
 use crate::report::Report;
 use crate::workloads::FIRST_OBJECT;
@@ -122,14 +121,6 @@ pub(super) fn check_no_stray_replicas(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// After a power loss, the simulated disk may keep the removal of a directory and undo an earlier unlink in it. No file system has such a file.
-fn is_reachable(disk: &SimDisk, path: &str) -> bool {
-    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let is_listed =
-        weft_store::Disk::list(disk, parent).is_ok_and(|entries| entries.iter().any(|entry| entry.name == name));
-    is_listed && (parent.is_empty() || is_reachable(disk, parent))
-}
-
 /// Whether the group has all its replicas up to date on other disks.
 fn can_spare(map: &ClusterMap, pg: PgId, disk: DiskId) -> bool {
     let live = Liveness::of_map(map);
@@ -138,13 +129,12 @@ fn can_spare(map: &ClusterMap, pg: PgId, disk: DiskId) -> bool {
     record.member(disk).is_none() && level >= usize::from(record.replicas)
 }
 
-/// After its checkpoints a disk has the files of chunks that its store knows, at most one empty file for each truncate generation of an
-/// object (decision 0031), and room for each block that is present.
+/// After its checkpoints a disk has at most one empty chunk for each truncate generation of an object, and room for each block that is present.
 /// Everything on its logs is committed: the cluster is quiet, and the disk is not used any more.
 ///
 /// # Errors
 /// The first thing that takes room for nothing.
-pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Result<(), String> {
+pub fn check_no_empty_chunks(disk: &SimDisk, store: &mut Store<SimDisk>) -> Result<(), String> {
     let pgs: Vec<PgId> = store.pgs().collect();
     let mut look = || {
         for pg in &pgs {
@@ -160,7 +150,7 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
         // One applies what there is, the next one takes away what that emptied.
         store.checkpoint_now()?;
         store.checkpoint_now()?;
-        let (mut known, mut empty, mut without_room) = (0, Vec::new(), None);
+        let (mut empty, mut without_room) = (Vec::new(), None);
         for pg in &pgs {
             let chunks = store.chunks(*pg)?;
             for chunk in chunks {
@@ -176,7 +166,6 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
                     );
                 }
                 let blocks = store.locate(*pg, chunk).map(|location| location.blocks);
-                known += usize::from(blocks.as_ref().is_none_or(|blocks| is_chunk_file(&blocks.path)));
                 let takes_room = |block: usize| {
                     blocks
                         .as_ref()
@@ -186,20 +175,16 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
                 without_room = without_room.or(lacks_it.map(|(block, _)| (*pg, chunk, block)));
             }
         }
-        Ok::<_, weft_store::StoreError>((known, empty, without_room))
+        Ok::<_, weft_store::StoreError>((empty, without_room))
     };
-    let (known, empty, without_room) = look().map_err(|error| error.to_string())?;
-    let files = disk.files().iter().filter(|file| is_chunk_file(file) && is_reachable(disk, file)).count();
-    if files != known {
-        return Err(format!("{files} chunk files are there for {known} chunks"));
-    }
+    let (empty, without_room) = look().map_err(|error| error.to_string())?;
     // A write to it could find the disk full (decision 0020).
     if let Some((pg, chunk, block)) = without_room {
         return Err(format!("group {pg} calls block {block} of {chunk} present, and it has no room"));
     }
     let mut objects = BTreeSet::new();
     match empty.iter().find(|(pg, chunk, generation)| !objects.insert((*pg, chunk.object, *generation))) {
-        Some((pg, chunk, _)) => Err(format!("group {pg} keeps a file for {chunk}, in which nothing is")),
+        Some((pg, chunk, _)) => Err(format!("group {pg} keeps {chunk}, in which nothing is")),
         None => Ok(()),
     }
 }

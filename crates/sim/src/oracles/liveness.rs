@@ -51,7 +51,7 @@ fn fits(cluster: &Cluster, member: &Member) -> bool {
 
 /// The size of the group's largest up-to-date replica.
 fn most_bytes(cluster: &Cluster, record: &PgRecord) -> u64 {
-    // Blocks, and a page for each of both trailers.
+    // Blocks, and two pages of hashes.
     let bytes = |store: &Store<SimDisk>| {
         let chunks = store.chunks(record.pg).unwrap_or_default();
         let present = |chunk: &ChunkId| store.present_blocks(record.pg, *chunk).unwrap_or_default();

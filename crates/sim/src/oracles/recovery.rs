@@ -109,12 +109,12 @@ fn changes_on(cluster: &Cluster, id: NodeId) -> BTreeMap<PgId, Changes> {
     node.process.as_ref().and_then(|process| process.turn.look_at_store(node.disk_id, all)).unwrap_or_default()
 }
 
-/// No trailer counts as damaged on a disk that only lost power (decision 0025).
-pub fn check_trailers(cluster: &Cluster, report: &mut Report, id: NodeId) {
+/// No hashes count as lost on a disk that only lost power.
+pub fn check_no_false_damage(cluster: &Cluster, report: &mut Report, id: NodeId) {
     let Some(node) = cluster.node(id).filter(|_| !cluster.is_damaged(id)) else { return };
     let Some(process) = &node.process else { return };
     let damaged = |store: &Store<SimDisk>| store.pgs().find(|pg| store.is_damaged(*pg).is_ok_and(|damaged| damaged));
     if let Some(Some(pg)) = process.turn.look_at_store(node.disk_id, damaged) {
-        report.fail(Oracle::Disks, format!("node {id} takes trailers of group {pg} for lost that are not"));
+        report.fail(Oracle::Disks, format!("node {id} takes hashes of group {pg} for lost that are not"));
     }
 }

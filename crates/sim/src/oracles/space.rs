@@ -27,7 +27,7 @@ use weft_types::{BlockIndex, BlockRange, ChunkId, DiskId, Effect, Epoch, LogPosi
 /// By then a node has measured its free space and reported it to the primary, and earlier admitted writes are in
 /// the log.
 const KNOWN_AFTER: u64 = 2 * SECOND;
-/// Space that a replica may use beyond the data that it is sent: trailers and directory entries.
+/// Space that a replica may use beyond the data that it is sent: hashes and the index.
 const BESIDES: u64 = 128 << 10;
 /// Of a journal, for what is sequenced and not everywhere.
 const UNCOMMITTED_PERCENT: u64 = 15;

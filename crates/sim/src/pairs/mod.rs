@@ -51,7 +51,7 @@ fn group_of(cluster: &Cluster, chunk: ChunkId) -> Option<PgId> {
 /// Looks at the store of a node's first disk, which is the one that faults hit.
 fn look<T>(cluster: &Cluster, id: NodeId, look: impl FnOnce(&Store<SimDisk>) -> Option<T>) -> Option<T> {
     let node = cluster.node(id)?;
-    node.process.as_ref()?.turn.look_at_store(node.disk_id, |store| store.has_slots().then(|| look(store))?)?
+    node.process.as_ref()?.turn.look_at_store(node.disk_id, look)?
 }
 
 fn holds_any(cluster: &Cluster, id: NodeId, chunks: &[ChunkId]) -> bool {

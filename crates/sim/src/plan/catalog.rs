@@ -109,8 +109,8 @@ scenarios! {
     reset_log: Script::Targeted(disks::reset_log) => ["faults when a resync compared blocks", "failovers"];
     names_lost: Script::Targeted(disks::names_lost) => ["power cuts", "lossy members"];
     reordered_tail: Script::Targeted(disks::reordered_tail) => ["power cuts that leave a gap", "lossy members"];
-    lost_trailers: Script::Targeted(disks::lost_trailers)
-        => ["chunks that lose a trailer", "chunks rewritten"];
+    lost_hashes: Script::Targeted(disks::lost_hashes)
+        => ["chunks that lose a page of hashes", "chunks rewritten"];
     forced_after_cuts: Script::Targeted(forced::forced_after_cuts)
         => ["cuts of a growing file", "forced replicas that heard what they missed"];
     begin_on_a_full_disk: Script::Targeted(full::begin_on_a_full_disk) => ["ENOSPC", "starts on a full disk"];
@@ -129,9 +129,9 @@ scenarios! {
         => ["sessions that act on nothing", "sessions struck that owed something for long"];
     unused_cap: Script::Targeted(group::unused_cap) => ["files opened anew", "size caps recalled"];
     vanished_files: Script::Targeted(leftovers::vanished_files)
-        => ["chunk files that vanish", "chunks rewritten"];
+        => ["data files that vanish", "chunks rewritten"];
     vanished_from_process: Script::Targeted(leftovers::vanished_from_process)
-        => ["chunk files that vanish", "chunks rewritten"];
+        => ["data files that vanish", "chunks rewritten"];
     stopped_logs: Script::Targeted(logs::stopped_logs)
         => ["power cuts within the work of a Raft log", "processes killed within the work of their Raft log"];
     forgetful_voters: Script::Targeted(logs::forgetful_voters)
@@ -170,7 +170,7 @@ scenarios! {
     fault_beside_work: Script::Targeted(pairs::fault_beside_work) => ["faults that met work", "images flattened"];
     lost_hashes_beside_work: Script::Targeted(pairs::lost_hashes_beside_work)
         => ["faults that met work", "pages and files damaged before work on layers"];
-    withdrawal: Script::Targeted(repairs::withdrawal) => ["backups that lose trailers", "chunks rewritten"];
+    withdrawal: Script::Targeted(repairs::withdrawal) => ["backups that lose hashes", "chunks rewritten"];
     forgetful_disk: Script::Targeted(repairs::forgetful_disk) => ["files set back", "bits of registers flipped"];
     made_anew: Script::Targeted(repairs::made_anew) => ["processes killed within a checkpoint"];
     scattered_damage: Script::Targeted(repairs::scattered_damage)

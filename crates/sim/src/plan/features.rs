@@ -25,22 +25,16 @@ pub enum Feature {
     DentryCaches,
     /// Idle nodes tick less often.
     IdleTicks,
-    /// Disks open from their inventories, as large ones do.
-    Inventories,
     /// Journal entries are staged until the end of a turn.
     StagedEntries,
     /// Writes bypass the journal wherever they can.
     DirectWrites,
-    /// Syncs create incoming files in advance.
-    SpareFiles,
     /// Primaries wait for replicas that went silent. Without it more resyncs are interrupted.
     RejoinPatience,
     /// Journals pad their pages with zeros. Without it more old records lie right behind their end.
     JournalPages,
     /// Disks have writer threads.
     WriterThreads,
-    /// Disks get format 5. Without it they keep chunk files, as during an upgrade.
-    Slots,
     /// A sync asks for the free space only after enough was appended.
     SpaceEstimates,
     /// The scrub paces itself. Without it a third of the seeds have no scrub. A scenario may set another rate, or none.
@@ -85,8 +79,6 @@ pub enum Feature {
     Sickness,
     /// Clients read one file locally while they write it in turn.
     SharedReads,
-    /// Disks get format 5 only when they hold chunks, among the faults.
-    Conversions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,7 +116,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 36] = {
+const TABLE: [Row; 32] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -132,14 +124,11 @@ const TABLE: [Row; 36] = {
         setting(NameLeases, "name-leases").shown_by("answers from a cache of names"),
         setting(DentryCaches, "dentry-caches").needs(NameLeases).shown_by("names that a kernel has answered"),
         setting(IdleTicks, "idle-ticks").shown_by("ticks spared at rest"),
-        setting(Inventories, "inventories").shown_by("trailers that openings did not read"),
         setting(StagedEntries, "staged-entries"),
-        setting(DirectWrites, "direct-writes").needs(NameLeases).shown_by("processes that left incoming files"),
-        setting(SpareFiles, "spare-files").needs(DirectWrites),
+        setting(DirectWrites, "direct-writes").needs(NameLeases),
         setting(RejoinPatience, "rejoin-patience"),
         setting(JournalPages, "journal-pages"),
         setting(WriterThreads, "writer-threads").shown_by("jobs of writers"),
-        setting(Slots, "slots").needs(DirectWrites).shown_by("starts with slots"),
         setting(SpaceEstimates, "space-estimates"),
         setting(PacedScrub, "paced-scrub"),
         setting(Fairness, "fairness").shown_by("windows that mounts asked for"),
@@ -164,7 +153,6 @@ const TABLE: [Row; 36] = {
         activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
         activity(Sickness, "sickness", 45).needs(Quarantine).shown_by("maps with a quarantine"),
         activity(SharedReads, "shared-reads", 50).needs(LocalReads).shown_by("blocks read from local files"),
-        activity(Conversions, "conversions", 40).needs(Slots).shown_by("disks with chunk files told to convert"),
     ]
 };
 
@@ -316,7 +304,7 @@ mod tests {
         for features in (1..=100).map(Features::of_seed).chain([Features::default()]) {
             assert_eq!(features.to_string().parse(), Ok(features));
         }
-        assert!(!"production,-slots".parse::<Features>().unwrap().has(Feature::Slots));
+        assert!(!"production,-trash".parse::<Features>().unwrap().has(Feature::Trash));
         assert_eq!("upgrades".parse::<Features>(), Err("upgrades needs name-leases: add it".to_owned()));
         assert!("snapshot".parse::<Features>().unwrap_err().contains("snapshots"));
     }

@@ -70,10 +70,8 @@ pub struct Mix {
     /// Of the volume. Workloads that aim at the borders of chunks count on [`CHUNK_BYTES`].
     pub chunk_bytes: u32,
     pub hash_pages_per_chunk: u16,
-    /// Chunk files that a store keeps open.
+    /// Bounds a store's cached pages of hashes and its open data files.
     pub open_chunks: usize,
-    /// A disk with more chunks opens by its inventory.
-    pub checked_chunks: usize,
     /// A node that has nothing to do gets few ticks.
     pub rests: bool,
     pub shards: bool,
@@ -91,7 +89,7 @@ pub struct Mix {
     pub files_only_are_cut: bool,
     /// Nothing goes wrong beside the scenario that is played, except what goes with files.
     pub alone: bool,
-    /// Replicas are damaged in many places, and have to be whole in the end. That needs disks with slots from the start.
+    /// Replicas are damaged in many places, and have to be whole in the end.
     pub scatters_damage: bool,
     /// The row of the table of pairs that the run is for. Clients then take snapshots and flatten their images.
     pub paired_fault: Option<pairs::Fault>,
@@ -135,14 +133,12 @@ pub struct Mix {
     pub flushers: bool,
     /// Writes go past the journal wherever they can.
     pub direct_writes: bool,
-    /// From this time on all nodes may convert their disks, at once.
-    pub slots_from_ms: Option<u64>,
+    /// A truncation of an object with more chunks is recorded as one cut (design 6.5).
+    pub cuts_above_chunks: usize,
     /// Of entries, until the end of a turn.
     pub staged_bytes: usize,
     /// Journals fill each page of this size that they begin.
     pub page_bytes: u32,
-    /// Incoming files that are made in advance.
-    pub spare_files: usize,
     /// A sync asks for the free space after so much was appended.
     pub unmeasured_bytes: u64,
     /// What may wait for a disk's writer, and the blocks from which a write is left to it.
@@ -231,7 +227,6 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         chunk_bytes: CHUNK_BYTES,
         hash_pages_per_chunk: StoreConfig::small().geometry.least_pages_per_chunk,
         open_chunks: 16,
-        checked_chunks: usize::MAX,
         rests: false,
         shards: false,
         is_fair: false,
@@ -267,10 +262,9 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         kernels: false,
         flushers: false,
         direct_writes: false,
-        slots_from_ms: None,
+        cuts_above_chunks: 0,
         staged_bytes: 0,
         page_bytes: 1,
-        spare_files: 0,
         unmeasured_bytes: 0,
         backlog_bytes: 0,
         deferred_blocks: 1,

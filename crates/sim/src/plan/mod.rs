@@ -75,7 +75,7 @@ impl Plan {
         let mut features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
         if mix.pause_bound.is_some() {
             // The bound is that of one fault, so no activity may add another.
-            features = features.narrowed(&[Feature::Conversions]);
+            features = features.narrowed(&[]);
         }
         if mix.paired_fault.is_some() {
             features = features.narrowed(&[Feature::Shards]).with(&[Feature::Snapshots, Feature::Flattenings]);
@@ -87,13 +87,13 @@ impl Plan {
             features = features.narrowed(&kept);
         }
         let mut plan = Self { scenario, features, mix, faults };
-        plan.apply_settings(seed);
+        plan.apply_settings();
         plan.add_workloads(seed);
         plan.add_operator_actions(seed, options);
         plan
     }
 
-    fn apply_settings(&mut self, seed: u64) {
+    fn apply_settings(&mut self) {
         let Self { features, mix, .. } = self;
         mix.read_leases |= features.has(Feature::ReadLeases);
         mix.name_leases = features.has(Feature::NameLeases);
@@ -105,17 +105,11 @@ impl Plan {
         mix.local_reads = features.has(Feature::LocalReads);
         mix.trash = features.has(Feature::Trash);
         mix.direct_writes = features.has(Feature::DirectWrites);
-        let late_ms =
-            if features.has(Feature::Conversions) { 2000 + stream(seed, 0x0073_6c6f_7473).below(8000) } else { 0 };
-        mix.slots_from_ms = features.has(Feature::Slots).then_some(late_ms);
         if features.has(Feature::SpaceEstimates) {
             mix.unmeasured_bytes = 32 << 10;
         }
         if !features.has(Feature::PacedScrub) {
             mix.scrub_bytes_per_second.get_or_insert(0);
-        }
-        if features.has(Feature::Inventories) {
-            mix.checked_chunks = one_of(&mut stream(seed, 0x006c_6172_6765), &[0, 16]);
         }
         if features.has(Feature::StagedEntries) {
             mix.staged_bytes = 32 << 10;
@@ -125,9 +119,6 @@ impl Plan {
         }
         if features.has(Feature::JournalPages) {
             mix.page_bytes = weft_store::StoreConfig::default().page_bytes;
-        }
-        if features.has(Feature::SpareFiles) {
-            mix.spare_files = one_of(&mut stream(seed, 0x0073_7061_7265), &[1, 4]);
         }
     }
 

@@ -32,13 +32,13 @@ fn chunks_held(world: &mut World) -> Vec<usize> {
     held.collect()
 }
 
-fn most_visits_of_a_turn(chunks: u32, has_slots: bool) -> u64 {
+fn most_visits_of_a_turn(chunks: u32, cuts_above_chunks: usize) -> u64 {
     let (scenario, features) = (Some(Scenario::RANDOM_FAULTS), Some(Features::production()));
     let options = Options { calm: true, scenario, features, ..Options::default() };
     let mut mix = Plan::with(1, &options).mix;
     mix.stop_background_workloads();
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.batch_us) = (3, 1, 1, 0, 0);
-    (mix.capacity_bytes, mix.segment_bytes, mix.slots_from_ms) = (256 << 20, 64 << 10, has_slots.then_some(0));
+    (mix.capacity_bytes, mix.segment_bytes, mix.cuts_above_chunks) = (256 << 20, 64 << 10, cuts_above_chunks);
     let world = &mut World::new(1, mix, false);
     crate::setup::build(world, &options);
     assert_eq!(chunks_held(world), [0; 3]);
@@ -68,11 +68,11 @@ fn most_visits_of_a_turn(chunks: u32, has_slots: bool) -> u64 {
 
 #[test]
 fn no_turn_grows_with_the_image() {
-    let [small, large] = [CHUNKS / 2, CHUNKS].map(|chunks| most_visits_of_a_turn(chunks, true));
+    let [small, large] = [CHUNKS / 2, CHUNKS].map(|chunks| most_visits_of_a_turn(chunks, 0));
     assert!(large <= small && large < u64::from(CHUNKS / 2), "turns have visited {small} and {large} index entries");
 }
 
 #[test]
-fn the_bound_of_a_turn_catches_the_truncation_of_format_4() {
-    assert!(most_visits_of_a_turn(CHUNKS, false) >= u64::from(CHUNKS));
+fn the_bound_of_a_turn_catches_a_truncation_that_visits_every_chunk() {
+    assert!(most_visits_of_a_turn(CHUNKS, usize::MAX) >= u64::from(CHUNKS));
 }

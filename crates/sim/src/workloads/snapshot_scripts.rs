@@ -155,7 +155,7 @@ fn a_clone_that_shrinks_and_grows_shows_no_more_of_its_template() {
 fn a_new_disk_gets_the_chunks_that_have_only_holes() {
     certify(Bug::Replication(Replication::HolesNotCopied), |shop, disks| {
         let clone = shop.clone_of(&disks, async |file| file.discard(0..HALF).await)?;
-        // Journals forget the discard, so that it has to be copied from the trailer.
+        // Journals forget the discard, so that it has to be copied from the stored hashes.
         shop.does(async move |_| {
             for _ in 0..40 {
                 fill(&disks.live, NEW).await?;

@@ -14,7 +14,6 @@ use crate::cluster::{Cluster, metadata, network, size_recovery, versions};
 use crate::failure::Oracle;
 use crate::faults::triggers::Moment;
 use crate::faults::{beside_work, stale_requests, triggers};
-use crate::plan::mix::Mix;
 use crate::workloads::FIRST_OBJECT;
 use crate::world::{MS, World};
 use std::collections::BTreeSet;
@@ -86,26 +85,6 @@ pub(super) fn register(world: &mut World, id: NodeId, life: u64) {
     );
 }
 
-fn features_for_disks(mix: &Mix, cluster: &Cluster) -> weft_types::FeatureLevel {
-    match mix.slots_from_ms {
-        _ if !mix.direct_writes => weft_types::FeatureLevel::default(),
-        Some(from_ms) if cluster.now() >= from_ms * crate::world::MS => cluster.feature_level(),
-        _ => cluster.feature_level().min(replay::SAFEGUARDS),
-    }
-}
-
-/// Tells the running nodes. The others hear of it when they register.
-pub fn allow_slots(world: &mut World) {
-    let features = features_for_disks(&world.mix, &world.cluster);
-    let has_files =
-        |disk: &weft_store::fault::SimDisk| disk.files().iter().any(|path| super::disks::is_chunk_file(path));
-    let nodes: Vec<_> = world.cluster.nodes().map(|node| (node.id, node.life, has_files(&node.disk))).collect();
-    for (id, life, has_files) in nodes {
-        world.report.add("disks with chunk files told to convert", has_files.into());
-        each_shard_at(world, id, life, move |_, turn| turn.control(ToData::Features(features)));
-    }
-}
-
 fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation, map_version: MapVersion) {
     let Some(node) = world.cluster.nodes.get_mut(&id) else { return };
     node.incarnation = incarnation;
@@ -114,14 +93,13 @@ fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
     process.incarnation = Some(incarnation);
     let map = Arc::clone(&process.map);
     world.report.say(|| format!("node {id} is registered as {incarnation}"));
-    let features = features_for_disks(&world.mix, &world.cluster);
+    let features = world.cluster.feature_level();
     let suspects = quarantine::suspects(world.cluster.view()).unwrap_or_default();
     each_shard_at(world, id, life, move |_, turn| {
         turn.control(ToData::Registered { incarnation, map_version });
         turn.control(ToData::Quarantined(suspects.clone()));
         turn.control(ToData::Map(Arc::clone(&map)));
         turn.control(ToData::Features(features));
-        turn.control(ToData::ConversionTurn(true));
     });
     heartbeats(world, id, life, incarnation);
 }
@@ -705,7 +683,7 @@ pub fn publish_map(world: &mut World, id: NodeId, map: Arc<ClusterMap>) {
     let ready: Vec<(MapVersion, OnReply)> = std::mem::take(&mut process.polls);
     if process.incarnation.is_some() {
         let map = Arc::clone(&map);
-        let features = features_for_disks(&world.mix, &world.cluster);
+        let features = world.cluster.feature_level();
         let suspects = quarantine::suspects(world.cluster.view()).unwrap_or_default();
         world.report.add("maps with a quarantine", u64::from(!suspects.is_empty()));
         pause_one_by_chance(world, id, life);

@@ -114,8 +114,3 @@ impl SimNode {
         OpenedDisks::gather(opened.into_iter().map(Ok))
     }
 }
-
-/// Chunk files are named by object and chunk, in hexadecimal.
-pub fn is_chunk_file(path: &str) -> bool {
-    path.rsplit('/').next().is_some_and(|name| name.len() == 25 && name.as_bytes()[16] == b'-')
-}

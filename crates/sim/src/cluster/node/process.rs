@@ -76,16 +76,12 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         return false;
     }
     if disks.damaged_chunks() > 0 && !is_damaged {
-        world.report.fail(Oracle::Disks, format!("node {id} misses trailers, and its disk lost nothing but its power"));
+        world
+            .report
+            .fail(Oracle::Disks, format!("node {id} finds damaged chunks, and its disk lost nothing but its power"));
         return false;
     }
     world.report.add("starts on a full disk", u64::from(node.is_full()));
-    world.report.add("trailers that openings did not read", disks.trailers_spared());
-    world.report.count(if super::chunks::has_slots(&node.disk) {
-        "starts with slots"
-    } else {
-        "starts with chunk files"
-    });
     let facts = disks.registrations();
     let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
     let settings = NodeSettings {
@@ -250,8 +246,6 @@ fn end_process(world: &mut World, id: NodeId) -> Option<Incarnation> {
     process.host.0.tasks.clear();
     let incarnation = process.incarnation;
     drop(process);
-    let left_incoming = node.disk.files().iter().any(|path| path.starts_with("incoming/"));
-    world.report.add("processes that left incoming files", u64::from(left_incoming));
     links::break_links(world, id, None);
     metadata::leader_died(world, id);
     incarnation

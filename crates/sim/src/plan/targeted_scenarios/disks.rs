@@ -121,14 +121,14 @@ pub fn reordered_tail(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     faults
 }
 
-/// A process finds chunks without a trailer, or with an old one. Sometimes it leads, sometimes it is to lead later.
-pub fn lost_trailers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+/// A process finds chunks whose hashes are lost. Sometimes it leads, sometimes it is to lead later.
+pub fn lost_hashes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // Who gives way goes on to be asked for a while.
     mix.commit_us = 20_000;
-    bad_files(random, mix, |node, choice, back_ms| DiskFault::Trailers { node, choice, back_ms })
+    bad_files(random, mix, |node, choice, back_ms| DiskFault::Hashes { node, choice, back_ms })
 }
 
-/// One node's chunk files are struck now and then, while primaries move. The fault gets the node, a choice, and after how many
+/// One node's chunks are damaged now and then, while primaries move. The fault gets the node, a choice, and after how many
 /// milliseconds a process that it kills is back.
 pub(super) fn bad_files(
     random: &mut Random,

@@ -1,4 +1,4 @@
-//! What is left behind on disks: chunk files that are gone, empty or of groups that moved away.
+//! Data files that vanish from a disk.
 
 use super::disks::bad_files;
 use crate::faults::disk_failures::DiskFault;

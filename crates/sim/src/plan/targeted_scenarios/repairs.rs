@@ -1,4 +1,4 @@
-//! Blocks and trailers that are bad at more than one member, and members that withdraw (decisions 0024, 0025).
+//! Blocks and hashes that are bad at one replica or at several (design 5.15).
 //!
 //! Guarantees: nothing else goes wrong, so that nothing keeps a scenario from its rule. Must not know: what ought to come of it.
 
@@ -7,7 +7,7 @@ use crate::faults::fault::Fault;
 use crate::faults::replica_damage::Damage;
 use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
-use weft_store::fault::{Fate, Random};
+use weft_store::fault::Random;
 
 type Told = Vec<(u64, Fault)>;
 
@@ -19,8 +19,8 @@ fn by_itself(mix: &mut Mix) {
     (mix.disk_us, mix.cold_disks, mix.scrub_bytes_per_second) = (1000, false, Some(0));
 }
 
-/// A backup loses trailers, first while another one is away and writes need it, then while nobody writes. Its scrub finds it then.
-/// With chunk files it withdraws; on format 5 its chunks are rewritten.
+/// A backup loses hashes, first while another one is away and writes need it, then while nobody writes. Its scrub finds it then.
+/// It stays in sync, and its chunks are rewritten.
 pub fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.registers_only, mix.watch_writes, mix.open_chunks) = (true, true, 1);
@@ -32,14 +32,14 @@ pub fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
     let (needed, silent) = (1000 + random.below(500), 14_000 + random.below(500));
     vec![
         damage(needed, Damage::OtherAway { ms: 6000 }),
-        damage(needed + 2000, Damage::Trailers),
+        damage(needed + 2000, Damage::Hashes),
         (silent * MS, Fault::PauseClient { client: 1, ms: 8000 }),
         damage(silent + 100, Damage::Restart),
-        damage(silent + 1500, Damage::Trailers),
+        damage(silent + 1500, Damage::Hashes),
     ]
 }
 
-/// A disk has lost writes without a trace, and its old blocks verify. They are what a repair is offered first.
+/// A disk has lost writes of blocks without an error. It is the first that a repair asks.
 pub fn forgetful_disk(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.registers_only, mix.clients, mix.threads, mix.reading_clients, mix.think_ms) = (true, 2, 4, 1, 20);
@@ -59,8 +59,7 @@ pub fn made_anew(random: &mut Random, mix: &mut Mix) -> Told {
     (mix.churn_percent, mix.churn_objects, mix.cut_percent, mix.whole_discards) =
         (90, 8, 4 * u64::from(!killed), killed);
     again_and_again(mix, 40, 1200 * MS, |_| {
-        let when = if killed || random.chance(50) { Fate::Removed } else { Fate::Replaced };
-        Fault::Damage(Damage::WithinCheckpoint { node, when, killed, back_ms: 300 + random.below(600) })
+        Fault::Damage(Damage::WithinCheckpoint { node, killed, back_ms: 300 + random.below(600) })
     })
 }
 

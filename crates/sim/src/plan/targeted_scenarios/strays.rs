@@ -8,10 +8,10 @@ use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-/// One write to a chunk file strays, then everybody reads what is there; some processes begin anew, and read it from the disk.
+/// One write to a chunk strays, then everybody reads what is there; some processes begin anew, and read it from the disk.
 pub fn strays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.think_ms, mix.segment_bytes, mix.disk_us) = (4, 128 << 10, 1000);
-    // With three nodes each has chunk files.
+    // With three nodes each has chunks.
     (mix.nodes, mix.churn_percent, mix.cut_percent) = (3, 0, 0);
     mix.scrub_bytes_per_second = Some(one_of(random, &[0, 1 << 20]));
     // Beside other faults a replica is mostly missing, and then no disk is damaged.
