@@ -4,7 +4,8 @@ use crate::command::{cargo, run, target_directory, workspace};
 use crate::upgrade;
 use std::process::Command;
 
-const RELEASES: [&str; 3] = [upgrade::BEFORE_CONVERSION, "172b395a", "868b5efb"];
+/// The first is the last commit with disk format 4.
+const RELEASES: [&str; 3] = ["526048d8", "172b395a", "868b5efb"];
 
 pub fn store_clusters() -> Result<(), String> {
     let programs = RELEASES.into_iter().map(upgrade::build).collect::<Result<Vec<_>, _>>()?;

@@ -8,8 +8,6 @@ use std::process::Command;
 
 /// The release from which this one is upgraded in the tests of the package.
 pub const PREVIOUS_RELEASE: &str = "868b5efb";
-/// The last release with disk format 4.
-pub const BEFORE_CONVERSION: &str = "526048d8";
 
 const ONE_BY_ONE: &str = "one_box_after_the_other";
 const ALL_AT_ONCE: &str = "a_stopped_cluster";
@@ -22,16 +20,10 @@ pub struct UpgradeArguments {
     /// Stop all boxes and start them anew; otherwise one box after the other
     #[arg(long)]
     all_at_once: bool,
-    /// With 100,000 chunks, whose conversion to disk format 5 runs under a guest; up to half an hour
-    #[arg(long, conflicts_with = "all_at_once")]
-    at_size: bool,
 }
 
 pub fn run_upgrade_test(arguments: &UpgradeArguments) -> Result<(), String> {
     let earlier = build(&arguments.from)?;
-    if arguments.at_size {
-        return run_ignored(&["conversion"], "", &[("WEFT_BEFORE_CONVERSION", earlier.as_ref())]);
-    }
     let how = if arguments.all_at_once { ALL_AT_ONCE } else { ONE_BY_ONE };
     run_ignored(&["earlier_releases"], how, &[("WEFT_EARLIER", earlier.as_ref())])
 }

@@ -11,7 +11,6 @@
 //! | `hosts` | the guests of each mount, silent hosts, restarts of mounts |
 //! | `protected_vms` | the VMs of `weft ha` |
 //! | `features` | the progress of an upgrade |
-//! | `conversions` | disks that are on their way to format 5 |
 //! | `damaged_disks` | known damage, and space that is no longer set aside |
 //! | `programs` | the processes that run an old program |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
@@ -36,7 +35,6 @@
 mod activity;
 mod backups;
 mod client_network;
-mod conversions;
 mod damaged_disks;
 mod data_threads;
 mod deleted;

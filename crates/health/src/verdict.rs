@@ -96,7 +96,6 @@ pub fn judge(observed: &Observation) -> Verdict {
     full_disks(observed).for_each(&mut add);
     crate::disk_layout::findings(observed).into_iter().for_each(&mut add);
     crate::images::findings(observed).into_iter().for_each(&mut add);
-    crate::conversions::findings(observed).into_iter().for_each(&mut add);
     crate::rebuilds::findings(observed).into_iter().for_each(&mut add);
     crate::provisioning::findings(observed).into_iter().for_each(&mut add);
     match voters(map) {

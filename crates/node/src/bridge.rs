@@ -37,8 +37,6 @@ pub enum ToData {
     },
     /// What the cluster uses: no box goes back to a release that does not know it.
     Features(FeatureLevel),
-    /// Whether it is this node's turn to convert its disks (design 6.4).
-    ConversionTurn(bool),
     /// The disks and nodes that are in quarantine. Comes before each map, with which the primaries learn of it.
     Quarantined(BTreeSet<Suspect>),
     /// A newer map.
@@ -171,8 +169,6 @@ pub struct DataFacts {
     /// Groups that this node leads and that do not serve fully, and why.
     pub troubled: Vec<(PgId, String)>,
     pub vitals: Vitals,
-    /// A disk is being converted, or only waits for its turn.
-    pub wants_conversion_turn: bool,
 }
 
 /// Messages in flight per direction; the sender waits (control) or keeps the newest state and retries (data).

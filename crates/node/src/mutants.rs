@@ -153,6 +153,4 @@ weft_types::planted_bugs! {
     AcceptMemory,
     /// A new disk or journal is accepted on a mount of Weft (design 12.6).
     StoreOnOwnVolume,
-    /// A disk gets format 5 while its node may still be downgraded (design 6.4).
-    ConvertBeforeLevel,
 }

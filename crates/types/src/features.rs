@@ -27,8 +27,6 @@ impl FeatureLevel {
     pub const RELAYS: Self = Self(16);
     /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.13).
     pub const SAVED_REPAIRS: Self = Self(16);
-    /// Disks are converted to format 5, one node at a time (design 6.4).
-    pub const SLOTS: Self = Self(21);
     /// A replica that has lost hashes stays in sync, and its primary rewrites those blocks (design 5.15).
     pub const REWRITES: Self = Self(26);
 

@@ -9,7 +9,7 @@ use super::{Gate, Selection, Start};
 use crate::command::{capture, target_directory, workspace};
 use crate::phases::Phases;
 use crate::test_runner::{Build, Tier, require_nextest};
-use crate::upgrade::{self, BEFORE_CONVERSION, PREVIOUS_RELEASE};
+use crate::upgrade::{self, PREVIOUS_RELEASE};
 use crate::{package, packages, posix_suite, workloads};
 use clap::Args;
 use std::ffi::OsString;
@@ -68,7 +68,6 @@ pub fn run_release(arguments: &ReleaseArguments) -> Result<(), String> {
         ("WEFT_PACKAGE", packed.package.into()),
         ("WEFT_APT_REPOSITORY", unproven.clone().into()),
         ("WEFT_EARLIER", earlier.previous.into()),
-        ("WEFT_BEFORE_CONVERSION", earlier.before_conversion.into()),
         ("WEFT_EARLIER_PACKAGE", earlier.package.into()),
         ("WEFT_POSTGRES", postgres.into()),
         ("WEFT_PROJECT", workloads::source_archive()?.into()),
@@ -118,12 +117,10 @@ struct Earlier {
     previous: PathBuf,
     /// Of the previous release.
     package: PathBuf,
-    before_conversion: PathBuf,
 }
 
 impl Earlier {
     fn build() -> Result<Self, String> {
-        let (before_conversion, previous) = (upgrade::build(BEFORE_CONVERSION)?, upgrade::build(PREVIOUS_RELEASE)?);
-        Ok(Self { previous, package: upgrade::package(PREVIOUS_RELEASE)?, before_conversion })
+        Ok(Self { previous: upgrade::build(PREVIOUS_RELEASE)?, package: upgrade::package(PREVIOUS_RELEASE)? })
     }
 }

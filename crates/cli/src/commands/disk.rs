@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
 use weft_backup::space::Reserve;
 use weft_command::{Failure, Outcome, units};
-use weft_node::data::{ConversionState, DiskFormat};
+use weft_node::data::format_counter;
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
 use weft_proto::provisioning::NewDisk;
 use weft_types::devices::{DeviceClass, DiskTraits};
@@ -182,8 +182,10 @@ struct Shown {
     journal_bytes: Option<u64>,
     #[serde(flatten)]
     latency: super::latency::DiskLatency,
-    #[serde(flatten)]
-    format: DiskFormat,
+    /// `None` when the node does not answer.
+    format: Option<u64>,
+    /// Always `null`: a disk that serves has no migration before it. Scripts test this field.
+    conversion: (),
     #[serde(skip)]
     traits: Option<DiskTraits>,
     /// The fields that this identity cannot know.
@@ -207,25 +209,13 @@ const UNKNOWN_TO_CLIENTS: &[&str] = &[
     "conversion",
 ];
 
-fn describe_format(DiskFormat { format, conversion }: DiskFormat) -> String {
-    let Some(format) = format else { return "-".to_owned() };
-    let Some(conversion) = conversion else { return format.to_string() };
-    let state = match conversion.state {
-        ConversionState::Running => "converting",
-        ConversionState::WaitsForTurn => "waits for its turn",
-        ConversionState::WaitsForUpgrade => "waits for the upgrade",
-        ConversionState::WaitsForSpace => "waits for free space",
-        ConversionState::InQuarantine => "paused",
-    };
-    format!("{format}, {state} ({} %)", conversion.percent())
-}
-
-fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, DiskFormat)>> {
+fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, Option<u64>)>> {
     let replies = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
     // The disks of a node that does not answer are shown without what only it knows.
     let reports = replies.filter_map(|(_, reply)| match reply {
         Ok(AdminReply::Node(report)) => {
-            Some(report.disks.iter().map(|disk| (disk.clone(), DiskFormat::of(&report, disk.disk))).collect::<Vec<_>>())
+            let counter = |name| report.counters.iter().find(|(counter, _)| *counter == name).map(|(_, value)| *value);
+            Some(report.disks.iter().map(|disk| (disk.clone(), counter(format_counter(disk.disk)))).collect::<Vec<_>>())
         }
         _ => None,
     });
@@ -272,7 +262,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 .and_then(|journal| journal.directory.clone().or(report.map(|report| report.path.clone()))),
             journal_bytes: journal.map(|journal| journal.size_bytes),
             latency: super::latency::DiskLatency::of(&sickness, disk),
-            format: format.unwrap_or_default(),
+            format: format.flatten(),
+            conversion: (),
             traits,
             unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
         }
@@ -287,8 +278,6 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         };
         let has_journals = disks.iter().any(is_elsewhere);
         headings.extend(has_journals.then_some("journal in"));
-        let has_conversions = disks.iter().any(|disk| disk.format.conversion.is_some());
-        headings.extend(has_conversions.then_some("format"));
         let mut table = Listing::new(&headings, "no disks");
         for disk in disks {
             let unknown = || if admin.is_client() { crate::rights::UNKNOWN } else { "-" }.to_owned();
@@ -305,7 +294,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 disk.latency.cell(),
                 disk.latency.quarantine.map_or_else(unknown, str::to_owned),
             ];
-            table.row(cells.into_iter().chain(journal).chain(has_conversions.then(|| describe_format(disk.format))));
+            table.row(cells.into_iter().chain(journal));
         }
         table.finish()
     })

@@ -5,7 +5,7 @@ use super::cluster::network_probes;
 use super::cluster::peers::{Peers, carry_raft, raft_wire};
 use super::cluster::second_network::SecondNetwork;
 use super::data_link::{DataLink, DataSide};
-use super::disks::{conversion_turn, fullness};
+use super::disks::fullness;
 use super::exit::{Exit, ExitSignal};
 use super::identities::joining;
 use super::leader::extents::Extents;
@@ -136,7 +136,6 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     start(&mut tasks, node.map_feed.clone().follow_changes());
     start(&mut tasks, membership::keep(group.clone(), node.leader.clone(), maps.clone()));
     start(&mut tasks, fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
-    start(&mut tasks, conversion_turn::follow(node_id, maps.clone(), peers.clone(), link.clone()));
     start(
         &mut tasks,
         super::leader::volume_sizes::follow(node_id, node.leader.clone(), maps.clone(), peers.clone(), link.clone()),

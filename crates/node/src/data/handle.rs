@@ -96,7 +96,6 @@ impl<H: Host> DataNodeHandle<H> {
                 self.shared.borrow_mut().registered(incarnation, map_version);
             }
             ToData::Features(used) => self.shared.borrow_mut().use_features(used),
-            ToData::ConversionTurn(has_turn) => self.shared.borrow_mut().disks.has_conversion_turn = has_turn,
             ToData::Quarantined(suspects) => self.shared.borrow_mut().probe(&suspects),
             ToData::Map(map) => self.shared.borrow_mut().apply(&map),
             ToData::Lease { until, map_version } => self.shared.borrow_mut().lease_granted(until, map_version),

@@ -57,7 +57,6 @@ mod upkeep;
 #[cfg(test)]
 mod tests;
 
-pub use disks::conversion::ConversionState;
 pub(crate) use disks::opening::format_disk_with;
 pub use disks::opening::{
     NodeDisk, OpenDiskError, OpenedDisk, OpenedDisks, check_disk, format_disk, open_disk, open_disks, open_on,
@@ -70,11 +69,10 @@ pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
 #[cfg(test)]
 pub(crate) use port::workers::run_on_a_new_worker;
 pub use report::disk_counters::{
-    chunk_bytes_counter, damaged_chunks_counter, hollow_files_counter, inodes_left_counter,
+    chunk_bytes_counter, damaged_chunks_counter, format_counter, hollow_files_counter, inodes_left_counter,
     lacks_preallocation_counter, panicking_counter, stalled_percent_counter, stopped_resyncs_counter, too_full_counter,
     volume_bytes,
 };
-pub use report::disk_format::{DiskConversion, DiskFormat};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;

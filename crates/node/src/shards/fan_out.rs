@@ -36,7 +36,6 @@ impl Shards {
                 self.tell(|| ToData::Registered { incarnation, map_version }).await
             }
             ToData::Features(used) => self.tell(|| ToData::Features(used)).await,
-            ToData::ConversionTurn(has_turn) => self.tell(|| ToData::ConversionTurn(has_turn)).await,
             ToData::Quarantined(suspects) => self.tell(|| ToData::Quarantined(suspects.clone())).await,
             ToData::Map(map) => self.tell(|| ToData::Map(Arc::clone(&map))).await,
             ToData::Lease { until, map_version } => self.tell(|| ToData::Lease { until, map_version }).await,

@@ -21,7 +21,6 @@ pub fn facts_of_all(shards: &[Arc<DataStatus>]) -> DataFacts {
     let all = each.reduce(|mut all, one| {
         all.reachable.retain(|node| one.reachable.contains(node));
         all.free_bytes.extend(one.free_bytes);
-        all.wants_conversion_turn |= one.wants_conversion_turn;
         all.troubled.extend(one.troubled);
         all.vitals.disks.extend(one.vitals.disks);
         for (node, counts) in one.vitals.links {

@@ -14,7 +14,6 @@ mod changed_vms;
 mod client_identities;
 mod closed_tcp_ports;
 mod contested_images;
-mod conversion;
 mod copies;
 mod copy_threads;
 mod cost_classes;

@@ -28,13 +28,7 @@ const IMAGES: [u64; 3] = [1, 2, 3];
 struct Disk(Store<RealDisk>);
 
 fn config() -> StoreConfig {
-    StoreConfig {
-        segment_bytes: 8 << 20,
-        ballast_bytes: 32 << 20,
-        reserve_bytes: 64 << 20,
-        checked_chunks: 0,
-        ..StoreConfig::default()
-    }
+    StoreConfig { segment_bytes: 8 << 20, ballast_bytes: 32 << 20, reserve_bytes: 64 << 20, ..StoreConfig::default() }
 }
 
 fn place(object: u64, index: u32) -> (PgId, ChunkId) {
@@ -126,18 +120,16 @@ impl Disk {
     }
 }
 
-fn live_a_month(root: &Path, has_slots: bool) {
+fn live_a_month(root: &Path) {
     Store::format(
         &RealDisk::new(root).unwrap(),
         Identity { cluster: ClusterId(1), disk: DiskId(1), node: NodeId(1) },
-        &StoreConfig { new_format: weft_store::NewFormat::ChunkFiles, ..config() },
+        &config(),
     )
     .unwrap();
     let mut disk = Disk::open(root);
     disk.0.register_volume(VOLUME, ChunkSize::DEFAULT).unwrap();
     (0..GROUPS).try_for_each(|index| disk.0.create_pg(PgId { volume: VOLUME, index }).map(drop)).unwrap();
-    if has_slots { disk.0.convert_now() } else { disk.0.allow_direct_writes() }.unwrap();
-    assert_eq!(disk.0.has_slots(), has_slots);
     for (image, readers) in IMAGES.into_iter().zip([Readers::Clients, Readers::Clients, Readers::ClientsAndLaggard]) {
         pieces(CHUNKS).for_each(|piece| disk.write(image, piece, MIB_BLOCKS, readers));
         disk.checkpoint();
@@ -148,14 +140,13 @@ fn live_a_month(root: &Path, has_slots: bool) {
 }
 
 /// Of a cold read of each image.
-fn count_seeks(files: &Path, file_system: &str, has_slots: bool) -> [u64; 3] {
-    let name = format!("{file_system}-{}", if has_slots { "slots" } else { "files" });
-    let (image, root) = (files.join(format!("{name}.img")), files.join(format!("{name}-root")));
+fn count_seeks(files: &Path, file_system: &str) -> [u64; 3] {
+    let (image, root) = (files.join(format!("{file_system}.img")), files.join(format!("{file_system}-root")));
     fs::create_dir(&root).unwrap();
     File::create_new(&image).unwrap().set_len(1400 << 20).unwrap();
     let _ = run(Command::new(format!("mkfs.{file_system}")).arg("-q").arg(&image));
     let _ = run(Command::new("mount").args(["-o", "loop"]).args([&image, &root]));
-    live_a_month(&root, has_slots);
+    live_a_month(&root);
     // The mount namespace of another test may keep this mount, and its UUID, beyond the unmount.
     let _ = run(Command::new("mount").args(["-o", "remount,ro"]).arg(&root));
     let options = if file_system == "xfs" { "loop,nouuid" } else { "loop" };
@@ -169,7 +160,7 @@ fn count_seeks(files: &Path, file_system: &str, has_slots: bool) -> [u64; 3] {
             assert!(bad.is_empty() && bytes == vec![object as u8; 1 << 20]);
         }
         eprintln!(
-            "{name}, image {object}: {} seeks for {CHUNKS} chunks, in {:.1?}",
+            "{file_system}, image {object}: {} seeks for {CHUNKS} chunks, in {:.1?}",
             medium.seeks() - before,
             began.elapsed()
         );
@@ -183,13 +174,11 @@ fn count_seeks(files: &Path, file_system: &str, has_slots: bool) -> [u64; 3] {
 #[test]
 fn a_stream_is_read_with_few_seeks_after_a_month_of_churn() {
     let isolation = Isolation::enter();
-    let counted = ["ext4", "xfs"]
-        .map(|kind| (kind, [false, true].map(|has_slots| count_seeks(isolation.files(), kind, has_slots))));
-    for (kind, [files, slots]) in counted {
+    for kind in ["ext4", "xfs"] {
+        let seeks = count_seeks(isolation.files(), kind);
         // ext4 scatters the blocks of sparse layers until no free extent has 2 MiB, so a later image cannot be contiguous there.
-        let contiguous = if kind == "ext4" { &slots[..1] } else { &slots[..] };
+        let contiguous = if kind == "ext4" { &seeks[..1] } else { &seeks[..] };
         // A hard disk takes as long for three seeks as for reading a chunk.
-        assert!(contiguous.iter().all(|seeks| *seeks <= 2 * u64::from(CHUNKS)), "{kind}: {slots:?}");
-        assert!(slots.iter().sum::<u64>() < files.iter().sum(), "{kind}: {slots:?} against {files:?}");
+        assert!(contiguous.iter().all(|seeks| *seeks <= 2 * u64::from(CHUNKS)), "{kind}: {seeks:?}");
     }
 }

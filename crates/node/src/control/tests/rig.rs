@@ -70,7 +70,6 @@ impl StandIn {
                 ToData::Report { reply } => drop(reply.send(NodeReport::default())),
                 ToData::BackgroundWork { reply } => drop(reply.send(Vec::new())),
                 ToData::Features(_)
-                | ToData::ConversionTurn(_)
                 | ToData::Quarantined(_)
                 | ToData::Credentials(_)
                 | ToData::AddDisk { .. }

@@ -2,9 +2,8 @@
 //!
 //! Guarantees: one checkpoint at a time per disk, on its own thread; begun when the journal is filling up, and now and
 //! then when there is anything to apply; one that finds no room is tried again, and the disk serves on. Trim jobs
-//! and the steps of a conversion run on the same thread in between, each so short that a checkpoint that becomes due hardly waits. Must not know: how a checkpoint works.
+//! run on the same thread in between, each so short that a checkpoint that becomes due hardly waits. Must not know: how a checkpoint works.
 
-use super::conversion::ConversionPace;
 use super::room;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
@@ -24,7 +23,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const TRIM_SLICE: Duration = Duration::from_millis(40);
 /// Between two trim jobs on a hard disk, which then needs about a second for the metadata that 30 s of them have dirtied.
 const SLOW_TRIM_PAUSE: Duration = Duration::from_millis(400);
-/// Between two jobs of the sweep, which reads cold inodes beside the guests.
+/// Between two jobs of the sweep, which reads the disk beside the guests.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);
 
 /// A job that takes longer than this while the whole thread waits for it: the disk is given up.
@@ -33,8 +32,6 @@ pub(crate) const BLOCKING_WAIT: Duration = Duration::from_secs(30);
 enum Outcome {
     Checkpoint(CheckpointOutcome),
     Trim(TrimOutcome),
-    /// With when it began.
-    Conversion(CheckpointOutcome, BootTime),
 }
 
 pub(crate) struct Checkpointing<P> {
@@ -51,7 +48,6 @@ pub(crate) struct Checkpointing<P> {
     no_room: bool,
     /// A replica is suspended until the journal has room.
     pub(super) is_awaited: bool,
-    pub(super) conversion: ConversionPace,
 }
 
 impl<P: Pool> Checkpointing<P> {
@@ -72,7 +68,6 @@ impl<P: Pool> Checkpointing<P> {
             ended: now,
             no_room: false,
             is_awaited: false,
-            conversion: ConversionPace::default(),
         }
     }
 
@@ -115,12 +110,6 @@ impl<P: Pool> Checkpointing<P> {
                 let began = Instant::now();
                 Outcome::Trim(job.run(&mut || began.elapsed() < slice))
             });
-        }
-        if let Some(budget_bytes) = self.conversion.budget_bytes(store.segment_bytes(), now)
-            && let Some(job) = store.begin_conversion(budget_bytes)?
-        {
-            self.trimmed_last = false;
-            return self.submit(disk, store, now, move || Outcome::Conversion(job.run(), now));
         }
         if !is_due {
             return Ok(());
@@ -172,14 +161,6 @@ impl<P: Pool> Checkpointing<P> {
         self.running = false;
         let outcome = match outcome {
             Outcome::Checkpoint(outcome) => outcome,
-            Outcome::Conversion(outcome, began) => {
-                let result = store.finish_checkpoint(outcome);
-                self.conversion.step_ended(now.since(began), result.is_ok(), now);
-                if store.has_slots() && store.conversion().is_none() {
-                    tracing::info!(disk = %store.identity().disk, "the conversion to format 5 has ended");
-                }
-                return result.or_else(|error| if error.is_no_space() { Ok(()) } else { Err(error) });
-            }
             Outcome::Trim(outcome) => {
                 self.trim_ended = now;
                 store.finish_trim(outcome)?;

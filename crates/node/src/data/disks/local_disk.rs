@@ -5,7 +5,6 @@
 //! of what a finished sync covers; a failed sync is never tried again (design 4.6). Must not know: what the records mean.
 
 use super::checkpoint::{BLOCKING_WAIT, Checkpointing};
-use super::conversion::{ConversionState, Permit};
 use super::latency::{HUNG_AFTER, Latency};
 use super::opening::OpenedDisk;
 use super::proof::{self, CacheLife, MarkError};
@@ -22,13 +21,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
-use weft_meta::replay;
 use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
-use weft_store::{CheckpointsFree, Conversion, JournalMark, Repaired, Store, StoreError, SyncOutcome};
+use weft_store::{CheckpointsFree, JournalMark, Repaired, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
-use weft_types::{BlockIndex, BootTime, ChunkId, DiskId, Entry, FeatureLevel, Incarnation, PgId};
+use weft_types::{BlockIndex, BootTime, ChunkId, DiskId, Entry, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -160,7 +158,7 @@ impl<H: Host> LocalDisk<H> {
     }
 
     /// Every `TICK_INTERVAL`: the background sync, a checkpoint, free space.
-    pub(crate) fn tick(&mut self, now: BootTime, permit: Permit) -> Result<(), StoreError> {
+    pub(crate) fn tick(&mut self, now: BootTime) -> Result<(), StoreError> {
         if self.failed.is_some() {
             return Ok(());
         }
@@ -185,27 +183,9 @@ impl<H: Host> LocalDisk<H> {
                     Completion::ForTask
                 }));
             }
-            if permit.features >= replay::COST_BY_CHANGE {
-                self.store.allow_cuts();
-            }
-            if permit.features >= FeatureLevel::DIRECT_WRITES {
-                self.store.want_direct_writes()?;
-            }
         }
         self.measure_journal();
-        self.checkpointing.conversion.is_running =
-            matches!(self.conversion(permit), Some((_, ConversionState::Running)));
-        if !self.checkpointing.conversion.is_running {
-            self.store.pause_conversion();
-        }
         self.checkpointing.start_if_due(self.id, &mut self.store, now)
-    }
-
-    /// `None` when there is nothing to convert.
-    pub(crate) fn conversion(&self, permit: Permit) -> Option<(Conversion, ConversionState)> {
-        self.store
-            .conversion()
-            .map(|conversion| (conversion, ConversionState::of(conversion, permit, self.latency.is_probed)))
     }
 
     /// Gives the disk work that shows whether it answers, where it has none that would.

@@ -6,7 +6,6 @@
 //! | `left_out` | configured disks that could not be opened |
 //! | `local_disk` | one disk: its store, and one sync at a time that answers everybody who waits |
 //! | `checkpoint`, `room` | when a journal is checkpointed; its room for what clients write |
-//! | `conversion` | when a disk takes the next step towards format 5 |
 //! | `writing` | when writes are left to the disk's writer thread |
 //! | `latency` | what a disk owes, and how long its syncs take |
 //! | `reading`, `readers` | reads of a store, from memory or on other threads |
@@ -15,7 +14,6 @@
 //! that failed is not used again (design 4.6). Must not know: how a machine decides, who told the node to do something.
 
 pub(crate) mod checkpoint;
-pub(crate) mod conversion;
 pub(crate) mod latency;
 pub(crate) mod left_out;
 pub(crate) mod local_disk;
@@ -55,8 +53,6 @@ pub(crate) struct Disks<H: Host> {
     failed_reads: BTreeMap<DiskId, String>,
     /// What the cluster uses.
     pub(crate) features: FeatureLevel,
-    /// No other node converts its disks now.
-    pub(crate) has_conversion_turn: bool,
     /// Of the disks of any node to which this shard's primaries write.
     pub(crate) pacing: pacing::Pacing,
 }
@@ -74,7 +70,6 @@ impl<H: Host> Disks<H> {
             disks,
             ring: host.read_ring(),
             ring_polls: 0,
-            has_conversion_turn: false,
             failed_reads: BTreeMap::new(),
             features: FeatureLevel::default(),
             pacing: pacing::Pacing::default(),
@@ -215,14 +210,9 @@ impl<H: Host> Disks<H> {
         disk.checkpointing.run_blocking(&mut disk.store, host.now())
     }
 
-    pub(crate) const fn permit(&self) -> conversion::Permit {
-        conversion::Permit { features: self.features, has_turn: self.has_conversion_turn }
-    }
-
     /// Every `TICK_INTERVAL`: background syncs, checkpoints and free space.
     pub(crate) fn tick(&mut self, now: BootTime) -> Failures {
-        let permit = self.permit();
-        let mut failures = self.on_each(&mut News::new(), |disk| disk.tick(now, permit).map(|()| Vec::new()));
+        let mut failures = self.on_each(&mut News::new(), |disk| disk.tick(now).map(|()| Vec::new()));
         failures.extend(std::mem::take(&mut self.failed_reads));
         failures
     }

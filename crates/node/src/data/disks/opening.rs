@@ -18,7 +18,7 @@ use weft_types::{ClusterId, DiskId, EventKind, Incarnation, NodeId};
 /// What a node's disks are made of.
 pub type NodeDisk = RealDisk;
 
-/// An opening mostly waits for its own device. Each one holds its disk's inventory in memory meanwhile.
+/// An opening mostly waits for its own device. Each one needs memory for its disk's index meanwhile.
 const DISKS_AT_ONCE: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -90,8 +90,6 @@ pub struct OpenedDisk<D: Disk = NodeDisk> {
     pub(crate) cache_life: CacheLife,
     pub(crate) is_hard_disk: bool,
     pub(crate) last_run: LastRun,
-    pub(crate) damaged_chunks: usize,
-    pub(crate) trailers_spared: u64,
 }
 
 impl<D: Disk> OpenedDisk<D> {
@@ -157,16 +155,10 @@ impl<D: Disk> OpenedDisks<D> {
         parts
     }
 
-    /// Chunks whose trailers were lost, as of the opening.
+    /// Chunks that the opening has found to be damaged.
     #[must_use]
-    pub fn damaged_chunks(&self) -> usize {
-        self.disks.iter().map(|disk| disk.damaged_chunks).sum()
-    }
-
-    /// Trailers that the opening did not read, because an inventory had their summaries.
-    #[must_use]
-    pub fn trailers_spared(&self) -> u64 {
-        self.disks.iter().map(|disk| disk.trailers_spared).sum()
+    pub fn damaged_chunks(&self) -> u64 {
+        self.disks.iter().map(|disk| disk.store.known_damage().chunks).sum()
     }
 
     /// The facts that the node registers with.
@@ -320,6 +312,7 @@ pub fn open_on<D: Disk>(
 ) -> Result<OpenedDisk<D>, OpenDiskError> {
     let source = |source| OpenDiskError::Directory { path: path.to_owned(), source };
     let (mut store, report) = Store::open(disk.clone(), Expected { cluster, disk: None, node: None }, config.clone())?;
+    store.allow_cuts();
     let id = store.identity().disk;
     let last_run = |source| OpenDiskError::LastRun { path: path.to_owned(), source };
     let cache_life = cache_life().map_err(|error| last_run(error.into()))?;
@@ -331,16 +324,5 @@ pub fn open_on<D: Disk>(
         disk = %id, path = %path.display(), last = %examined.incarnation, proven = examined.proof.is_some(), ?report,
         "disk opened"
     );
-    let (damaged_chunks, trailers_spared) = (report.damaged_chunks.len(), report.trailers_spared);
-    Ok(OpenedDisk {
-        path: path.to_owned(),
-        id,
-        disk,
-        store,
-        cache_life,
-        is_hard_disk: false,
-        last_run: examined,
-        damaged_chunks,
-        trailers_spared,
-    })
+    Ok(OpenedDisk { path: path.to_owned(), id, disk, store, cache_life, is_hard_disk: false, last_run: examined })
 }

@@ -78,11 +78,17 @@ pub fn stalled_percent_counter(disk: DiskId) -> String {
     format!("stalled_percent_of_{disk}")
 }
 
+/// The name of the counter that has a disk's format.
+#[must_use]
+pub fn format_counter(disk: DiskId) -> String {
+    format!("format_on_{disk}")
+}
+
 pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64> {
     let sizes = machines.disks.healthy().map(|(id, disk)| (chunk_bytes_counter(id), disk.store.most_bytes_in_files()));
     let mut counters: BTreeMap<String, u64> = sizes.collect();
     for (id, disk) in machines.disks.healthy() {
-        counters.extend(super::disk_format::counters(id, disk, machines.disks.permit()));
+        counters.insert(format_counter(id), weft_store::FORMAT_VERSION.into());
         counters.insert(stalled_percent_counter(id), disk.latency.stalled_percent());
         let short = disk.store.inodes().filter(|inodes| inodes.are_short());
         counters.extend(short.map(|inodes| (inodes_left_counter(id), inodes.free)));

@@ -1,6 +1,5 @@
 //! What heartbeats carry: whom this node hears, its free space, and the groups that do not serve fully.
 
-use crate::data::disks::conversion::ConversionState;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::Host;
@@ -25,9 +24,6 @@ pub(crate) fn publish<H: Host>(machines: &mut Machines<'_, H>, ticks: u64) {
     });
     let mut facts = machines.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner);
     facts.vitals.disks = vitals.collect();
-    let mut conversions = machines.disks.healthy().filter_map(|(_, disk)| disk.conversion(machines.disks.permit()));
-    facts.wants_conversion_turn =
-        conversions.any(|(_, state)| matches!(state, ConversionState::Running | ConversionState::WaitsForTurn));
     facts.reachable = reachable;
     facts.free_bytes = free_bytes;
     if let Some(troubled) = troubled {

@@ -6,7 +6,6 @@
 pub(crate) mod allocation;
 pub(crate) mod digest;
 pub(crate) mod disk_counters;
-pub(crate) mod disk_format;
 pub(crate) mod facts;
 pub(crate) mod holdings;
 
