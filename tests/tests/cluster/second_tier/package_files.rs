@@ -149,12 +149,17 @@ impl Installation {
         self.0.path().join("root")
     }
 
-    /// Returns what it and the scripts said.
-    fn dpkg(&self, words: &[&str]) -> String {
+    fn try_dpkg(&self, words: &[&str]) -> std::process::Output {
         let mut command = Command::new("dpkg");
         command.arg("--root").arg(self.root()).args(["--force-script-chrootless", "--log=/dev/null"]);
         let done = output(command.args(words));
         eprint!("{}", said(&done));
+        done
+    }
+
+    /// Returns what it and the scripts said.
+    fn dpkg(&self, words: &[&str]) -> String {
+        let done = self.try_dpkg(words);
         assert!(done.status.success());
         said(&done)
     }
@@ -175,6 +180,40 @@ fn an_upgrade_replaces_libvirts_hook_where_there_is_one() {
     machine.install();
     assert_eq!(fs::read(&hook).unwrap(), fs::read(source("libvirt-hook")).unwrap());
     let _ = run(Command::new(&hook).args(["web", "reconnect"]));
+}
+
+#[test]
+fn the_package_is_not_installed_over_a_running_node_with_an_unconverted_disk() {
+    let machine = Installation::new();
+    let root = machine.root();
+    let (descriptors, unpacked) = (root.join("proc/15/fd"), root.join("usr/lib/weft/libvirt-hook"));
+    fs::create_dir_all(&descriptors).unwrap();
+    let open = |descriptor: &str, directory: &str, files: &[&str]| {
+        for path in files.iter().map(|file| root.join(directory).join(file)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+        std::os::unix::fs::symlink(format!("/{directory}/lock"), descriptors.join(descriptor)).unwrap();
+    };
+    open("7", "srv/new", &["superblock", "hashes"]);
+    open("8", "srv/other program", &["chunks/1"]);
+    machine.install();
+
+    open("9", "srv/old disk", &["superblock", "chunks/1.0/1"]);
+    open("10", "srv/half", &["superblock", "hashes", "chunks/1.0/1"]);
+    fs::write(&unpacked, "of the installed release").unwrap();
+    let refused = machine.try_dpkg(&["--install", machine.0.path().join("weft.deb").to_str().unwrap()]);
+    let text = said(&refused);
+    assert!(!refused.status.success() && text.matches("has not converted").count() == 2);
+    for part in ["disk /srv/old disk to", "disk /srv/half to", "`weft disk list`", "`systemctl stop weft`"] {
+        assert!(text.contains(part), "{part}");
+    }
+    assert_eq!(fs::read_to_string(&unpacked).unwrap(), "of the installed release");
+
+    // The node stops.
+    fs::remove_dir_all(&descriptors).unwrap();
+    machine.install();
+    assert_eq!(fs::read(&unpacked).unwrap(), fs::read(source("libvirt-hook")).unwrap());
 }
 
 #[test]
