@@ -123,7 +123,7 @@ weft_types::planted_bugs! {
     AcceptLossAtOnce,
     /// A level primary keeps its place although its log does not join the longest one any more (decision 0007).
     LevelNeverYields,
-    /// A primary that serves gives way before it knows (decision 0024).
+    /// A primary that serves gives way before it knows (decision 0059).
     YieldAtOnce,
     /// Who tests a lock is told of a holder that nobody has heard of since, as if it lived (decision 0036).
     BelieveSilentHolder,

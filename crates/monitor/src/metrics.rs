@@ -57,7 +57,7 @@ const OF_NODES: [(&str, &str, &str, f64); 21] = [
     (
         "weft_node_scrubbed_blocks",
         "scrubbed_blocks",
-        "Blocks of chunk files that the scrub verified, holes included",
+        "Blocks of chunks that the scrub verified, holes included",
         1.0,
     ),
     ("weft_node_bad_blocks", "blocks_bad", "Blocks that failed their checksum", 1.0),

@@ -1,7 +1,7 @@
 //! What a disk keeps beside its data, by the size of its file system, and the smallest file system that can be a disk.
 //!
 //! Admission counts the data of every accepted write against the free space. The *reserve* covers what it does not count:
-//! - the trailers of the chunk files that a checkpoint creates, and the writes that other primaries have in flight (decision 0018). Both grow
+//! - the hashes of the chunks that a checkpoint creates, and the writes that other primaries have in flight (decision 0018). Both grow
 //!   with the journal, so the reserve is never smaller in proportion to the journal than with the default sizes;
 //! - the fills that several primaries admit against the same free space (decision 0020, rule 10).
 //!

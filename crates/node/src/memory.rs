@@ -11,7 +11,7 @@ pub const LEAST_MEMORY_MIB: u32 = 128;
 pub const DEFAULT_MEMORY_MIB: u32 = 256;
 pub const MOST_MEMORY_MIB: u32 = 65_536;
 
-/// An open chunk file with its trailer.
+/// The cached pages of one chunk's hashes.
 const OPEN_CHUNK_BYTES: u64 = 9 << 10;
 /// The buffers of one peer's TCP streams, when all are in use.
 const TCP_PEER_BYTES: u64 = 768 << 10;

@@ -1,7 +1,7 @@
 //! How a worker that cannot go on is ended: at once after a panic, and by its parent when it makes no progress (design 3.2).
 //!
-//! Guarantees: a parent that was itself stopped does not count that time; a worker that has never reported, such as one of an earlier release, is
-//! not killed. Must not know: what counts as progress.
+//! Guarantees: a parent that was itself stopped does not count that time; a worker that has never reported is not killed, however long it
+//! takes to start. Must not know: what counts as progress.
 
 use crate::disk_faults::{self, Fault};
 use crate::mutants::{Mutant, planted};

@@ -115,7 +115,7 @@ fn come_first() {
     }
 }
 
-/// A shell allows 1024 at first, and chunk files and TCP streams need more.
+/// A shell allows 1024 at first, and data files and TCP streams need more.
 fn allow_all_descriptors() {
     let most = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }) {

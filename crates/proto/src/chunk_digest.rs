@@ -21,7 +21,7 @@ pub enum ChunkHealth {
     Good,
     /// Some blocks are unknown, and rewriting them makes them known (design 5.15).
     SomeUnknown,
-    /// Every block is unknown, and the chunk has to be deleted and copied whole (decision 0024).
+    /// Every block is unknown, and the chunk has to be deleted and copied whole.
     AllUnknown,
 }
 

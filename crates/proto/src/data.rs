@@ -464,7 +464,7 @@ pub struct ChunkList {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct AllocationPage {
-    /// Each object that has a chunk in the group, with the bytes of its present blocks. `None`: a trailer has to be read for that, which
+    /// Each object that has a chunk in the group, with the bytes of its present blocks. `None`: hashes have to be read for that, which
     /// `ObjectExtent` does.
     pub objects: Vec<(ObjectId, Option<u64>)>,
     pub next: Option<ObjectId>,

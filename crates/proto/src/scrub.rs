@@ -52,7 +52,7 @@ pub enum SummedContents {
     Empty,
     /// BLAKE3 over the numbers and hashes of its blocks.
     Sum([u8; 16]),
-    /// Its trailer is lost.
+    /// Its hashes are lost.
     Unknown,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Core {
     /// Highest position that the store was told is committed.
     pub committed: LogPosition,
     pub refused: Refused,
-    /// As primary of this epoch it could not keep a block that another member gave it (decision 0024).
+    /// As primary of this epoch it could not keep a block that another member gave it (decision 0059).
     pub gives_way_in: Option<Epoch>,
     /// As primary of this epoch it was outvoted, and only that member may lead in its place.
     pub successor: Option<(Epoch, DiskId)>,

@@ -192,7 +192,7 @@ pub enum ClientRequest {
 #[derive(Clone, Debug)]
 pub enum ReadOutcome {
     /// `bytes` holds the whole range; absent blocks are zeros. `bad` lists blocks that did not verify, whose bytes are
-    /// not to be used, with the trailer's hash where that is intact.
+    /// not to be used, with the stored hash where that is intact.
     Done {
         bytes: Bytes,
         bad: Vec<BadBlock>,

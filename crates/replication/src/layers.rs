@@ -1,4 +1,4 @@
-//! What the layers of a file have at one place, by their trailers (design 8.1).
+//! What the layers of a file have at one place, by their hashes (design 8.1).
 //!
 //! Guarantees: no data are read; a block of which nothing is known counts as data, so that whoever reads it is told. Must not know: who asks.
 
@@ -7,7 +7,7 @@ use crate::tuning::CHUNKS_PER_STEP;
 use crate::view::StoreView;
 use weft_proto::data::{ChunkList, ListRequest, Survey, SurveyRequest};
 use weft_proto::replication::ChunkDigest;
-use weft_types::limits::SURVEY_TRAILERS;
+use weft_types::limits::SURVEY_CHUNKS;
 use weft_types::{BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, ChunkSize, Lineage, RunKind};
 
 /// Neighbouring blocks that are copied in the same way. `None`: they are absent.
@@ -85,11 +85,11 @@ pub(crate) fn survey(
     SurveyRequest { from, layers, .. }: &SurveyRequest,
     size: ChunkSize,
 ) -> Option<Survey> {
-    let (mut later, mut chosen, mut trailers) = (places(view, *from, layers, size), Vec::new(), 0);
-    while trailers < SURVEY_TRAILERS
+    let (mut later, mut chosen, mut surveyed) = (places(view, *from, layers, size), Vec::new(), 0);
+    while surveyed < SURVEY_CHUNKS
         && let Some(place) = later.next()
     {
-        trailers += layers.chunks(place, size).filter(|(chunk, _)| view.has_chunk(*chunk)).count();
+        surveyed += layers.chunks(place, size).filter(|(chunk, _)| view.has_chunk(*chunk)).count();
         chosen.push(place);
     }
     if !has_hashes(view, &chosen, layers, size) {

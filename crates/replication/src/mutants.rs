@@ -63,7 +63,7 @@ weft_types::planted_bugs! {
     AnswerWhileMoved,
     /// A bad block is taken from any member, and given by any (6, reads).
     RepairFromAnybody,
-    /// A fetched block is not compared with the own trailer's hash (6, reads).
+    /// A fetched block is not compared with the replica's own hash (6, reads).
     RepairUnchecked,
     /// A bad block is repaired as it was when it was found, though it was written before its lock was taken (6, reads).
     RepairAsSeen,
@@ -73,17 +73,17 @@ weft_types::planted_bugs! {
     BehindIsLoss,
     /// A read fails when it has more bad blocks than attempts (6, reads).
     FewRepairsARead,
-    /// A primary that cannot withdraw fails reads which another member could serve (decision 0024).
+    /// A primary that cannot withdraw fails reads which another member could serve (decision 0059).
     DamagedReaderLeadsOn,
-    /// A member whose disk has lost what it knew of a chunk goes on as if nothing were (decision 0024).
+    /// A member whose disk has lost what it knew of a chunk goes on as if nothing were (decision 0059).
     DamagedStays,
-    /// It goes also when the others are not enough for writes to go on (decision 0024).
+    /// It goes also when the others are not enough for writes to go on (decision 0059).
     WithdrawAlways,
-    /// A primary leads on although a resync waits for a chunk whose trailer it has lost (decision 0024).
+    /// A primary leads on although a resync waits for a chunk whose hashes it has lost (decision 0059).
     DamagedSourceLeadsOn,
-    /// Who is about to give way because of that answers meanwhile that a block is lost (decision 0024).
+    /// Who is about to give way because of that answers meanwhile that a block is lost (decision 0059).
     CorruptBeforeYield,
-    /// Who takes no part any more does not say so (decision 0024).
+    /// Who takes no part any more does not say so (decision 0059).
     WithdrawSilently,
     /// A write is admitted whatever room the members have (5.10).
     AdmitWithoutCredits,
@@ -169,7 +169,7 @@ weft_types::planted_bugs! {
     FlushBesideFenced,
     /// A fold leaves the upper chunk for somebody else to delete (8.4).
     FoldLeavesUpper,
-    /// A discard that needs a new chunk file for its holes asks for no room (8.1).
+    /// A discard that needs a new chunk for its holes asks for no room (8.1).
     CoverWithoutRoom,
     /// Handshakes with a member that left and came back are counted from zero (5.11).
     HandshakesAnew,

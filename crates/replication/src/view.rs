@@ -47,7 +47,7 @@ pub trait StoreView {
     fn chunk_version(&self, chunk: ChunkId) -> Option<LogPosition>;
     /// The first chunk of an object at or behind `from`.
     fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex>;
-    /// Hashes of a chunk's blocks, from its trailer and the overlay. `None` when there is no such chunk.
+    /// Hashes of a chunk's blocks, from its pages and the overlay. `None` when there is no such chunk.
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest>;
     /// Blocks of a range that are absent, or not known to be present.
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16;

@@ -1,4 +1,4 @@
-//! What one layer of one replica has in a block, and how pages of hashes, trailers and digests encode that.
+//! What one layer of one replica has in a block, and how pages of hashes and digests encode that.
 //!
 //! Guarantees: the marks for a hole and for a lost hash exist only in this file, so no reader can take one for the hash of data.
 

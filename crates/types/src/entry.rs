@@ -87,7 +87,7 @@ impl Effect {
         }
     }
 
-    /// Room in chunk files that it takes besides that of its data.
+    /// Room in data files that it takes besides that of its data.
     #[must_use]
     pub const fn filled_bytes(&self) -> usize {
         match self {

@@ -342,12 +342,12 @@ pub const MAX_TIDYINGS_LISTED: usize = 32;
 pub const TIDY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// So often every layer that lies below one file only is pruned again.
 pub const PRUNE_AGAIN: Duration = Duration::from_secs(3600);
-/// The same where the file was written meanwhile. It costs a look at two trailers for each chunk that was.
+/// The same where the file was written meanwhile. It costs a look at the hashes of two layers for each chunk that was.
 pub const PRUNE_WRITTEN: Duration = Duration::from_secs(15);
 /// In the place of that while a disk is nearly full.
 pub const PRUNE_WRITTEN_WHEN_SHORT: Duration = Duration::from_secs(2);
-/// About so many trailers are read for one page of differences, on the thread that serves guests.
-pub const SURVEY_TRAILERS: usize = 16;
+/// The hashes of about so many chunks are read for one page of differences, on the thread that serves guests.
+pub const SURVEY_CHUNKS: usize = 16;
 
 /// A mount answers from its cache of names for so long after it asked the leader. A host that dies holds up others for as long.
 pub const NAME_LEASE: Duration = Duration::from_millis(250);

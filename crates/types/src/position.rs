@@ -30,7 +30,7 @@ id64!(
 );
 
 impl TruncateGeneration {
-    /// Above every real generation, and below the highest number that a trailer takes.
+    /// Above every real generation, and below the highest number that a disk stores.
     const TIDY_MARK: u64 = 1 << 56;
 
     /// The generation that a prune or fold gives the chunks it changes. It proves later that the layer is no longer as it was sealed.

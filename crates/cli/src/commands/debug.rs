@@ -107,7 +107,7 @@ fn disk(context: Context<'_>, directory: &Path) -> Outcome {
     })
 }
 
-/// A chunk's file and what is in it.
+/// Where a chunk lies, and what is in it.
 #[derive(Serialize)]
 struct ChunkShown {
     pg: PgId,

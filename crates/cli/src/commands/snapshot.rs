@@ -21,7 +21,7 @@ use weft_backup::{backups, snapshots, usage};
 use weft_command::{Failure, Outcome, units};
 use weft_volume::{SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark, Volume};
 
-/// Counting reads trailers, which takes minutes for many large snapshots. A listing does not wait for that.
+/// Counting reads hashes, which takes minutes for many large snapshots. A listing does not wait for that.
 const COUNT_PATIENCE: Duration = Duration::from_secs(5);
 const COUNTED_AT_ONCE: usize = 2;
 

@@ -12,7 +12,7 @@ use weft_proto::names::NamesVersion;
 use weft_types::block_table::{BlockEntry, BlockTable};
 use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, Epoch, LossGeneration, TruncateGeneration};
 
-/// Written blocks reach their chunk file only with a checkpoint, so an earlier fetch would find them unknown again.
+/// Written blocks reach their slot only with a checkpoint, so an earlier fetch would find them unknown again.
 const REFRESH_AFTER: Duration = Duration::from_secs(2);
 /// A fetch costs about as much as three small reads from the primary.
 const REFRESH_AFTER_MISSED_BLOCKS: u32 = 8;

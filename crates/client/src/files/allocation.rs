@@ -132,7 +132,7 @@ impl Allocations {
         let extents = within(session, PATIENCE, extents).await?.ok()?;
         let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
         if record.object.is_upper() {
-            // A block counts in each layer that has it. To tell which of them show, every trailer would have to be read.
+            // A block counts in each layer that has it. To tell which of them show, every page of hashes would have to be read.
             bytes = bytes.min(most_bytes(&record.attributes));
         }
         self.0.borrow_mut().remember(record, now, bytes);

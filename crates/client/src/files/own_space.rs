@@ -1,6 +1,6 @@
 //! How much space only one file of a snapshot holds: what its deletion would free on each replica.
 //!
-//! Guarantees: no data are read, and only the trailers of chunks that changed after the snapshot. Must not know: which snapshot it is.
+//! Guarantees: no data are read, and only the hashes of chunks that changed after the snapshot. Must not know: which snapshot it is.
 
 use super::object_space::{GROUP_PATIENCE, Held, ObjectSpace};
 use super::requests::unexpected;
@@ -13,7 +13,7 @@ use weft_proto::namespace::{NamespaceReply, Query};
 use weft_proto::snapshots::OwnLayers;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, ChunkIndex, ErrorKind, InodeNumber, Lineage, PgId, RunKind};
 
-/// Each of them has a node read trailers on the thread that serves guests.
+/// Each of them has a node read hashes on the thread that serves guests.
 const GROUPS_AT_ONCE: usize = 4;
 
 /// # Errors

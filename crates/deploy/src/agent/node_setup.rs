@@ -20,21 +20,7 @@ use weft_node::layout::NodeLayout;
 /// In the node's directory, while the node is being made.
 const ATTEMPT_FILE: &str = "deploying.json";
 /// What formatting puts into a disk's directory (ON-DISK.md).
-const FORMATTED: [&str; 13] = [
-    "superblock",
-    "state",
-    "inventory",
-    "lock",
-    "ballast",
-    "journal",
-    "incoming",
-    "chunks",
-    "trash",
-    "data",
-    "hashes",
-    "index.a",
-    "index.b",
-];
+const FORMATTED: [&str; 9] = ["superblock", "state", "lock", "ballast", "journal", "data", "hashes", "index.a", "index.b"];
 
 #[derive(Serialize, Deserialize)]
 struct Attempt {
@@ -129,12 +115,10 @@ fn clear_disk(disk: &Path) -> io::Result<()> {
     }
     let mut names = fs::read_dir(disk)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     names.retain(|name| name != "lost+found");
-    let has_chunks = !weft_node::setup::is_empty(&disk.join("chunks"))?;
     let has_data_files = !weft_node::setup::is_empty(&disk.join("data"))?;
     let is_foreign = |name: &&std::ffi::OsString| {
         let name = name.to_string_lossy();
         !FORMATTED.contains(&name.trim_end_matches(".new"))
-            || name == "chunks" && has_chunks
             || name == "data" && has_data_files
     };
     match names.iter().find(is_foreign) {

@@ -177,7 +177,7 @@ pub(super) fn who_may_be_handed_the_lead() -> Outcome {
     w.verdict()
 }
 
-/// Simulator, seed 11883: a primary that serves found a trailer lost, asked for another one to lead, and answered reads while that
+/// Simulator, seed 11883: a primary that serves found hashes lost, asked for another one to lead, and answered reads while that
 /// one began to.
 pub(super) fn who_serves_gives_way_when_it_knows() -> Outcome {
     let mut w = World::with_group(3, 3);

@@ -28,7 +28,7 @@ pub enum Completion {
     ForTask,
 }
 
-/// The answer to a machine's question that needed trailers.
+/// The answer to a machine's question that needed hashes.
 pub struct Found {
     pub(crate) key: GroupKey,
     pub(crate) answer: Result<Event, StoreError>,

@@ -92,7 +92,7 @@ pub(super) fn list(cx: &Context<'_>, epoch: Epoch, run: u64, scope: &ListScope, 
         } else {
             (selection.is_all, selection.changed_since, own) = (false, Some(*position), changes);
             // Also those before a cut. The asker may have given up one that is empty, and here it would keep the
-            // generation from before the cut: later writes would wait for that cut for ever (decision 0031).
+            // generation from before the cut: later writes would wait for that cut for ever (decision 0070).
             for run in removed_there {
                 selection.add_tail(RemovedChunks {
                     from: if planted(Mutant::EmptyMissesCut) { run.from } else { ChunkIndex(0) },

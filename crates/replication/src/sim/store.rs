@@ -71,7 +71,7 @@ pub struct ModelStore {
     pub journal_bytes: Option<usize>,
     /// Its checkpoints do not get on.
     pub checkpoints_hang: bool,
-    /// In chunk files, as far as the journal is concerned.
+    /// In slots, as far as the journal is concerned.
     applied: LogPosition,
     /// The disk has room for so many blocks, and tells so instead of `credits`.
     pub capacity_blocks: Option<u64>,
@@ -234,7 +234,7 @@ impl ModelStore {
         self.removals_forgotten = true;
     }
 
-    /// As a checkpoint does, each member's at a time of its own (decision 0031).
+    /// As a checkpoint does, each member's at a time of its own (decision 0070).
     pub fn leave_empty(&mut self) {
         let empty = self.state.chunks.iter().filter(|(_, chunk)| chunk.blocks.is_empty());
         self.state.emptied.extend(empty.map(|(id, chunk)| (*id, chunk.version)));

@@ -182,7 +182,7 @@ impl Progress {
         }
     }
 
-    /// In scenarios that check it, no write waits for a replica that has withdrawn (decision 0024).
+    /// In scenarios that check it, no write waits for a replica that has withdrawn (decision 0059).
     pub(super) fn check_writes(&self, mix: &Mix, cluster: &Cluster, workloads: &Workloads, report: &mut Report) {
         if !mix.watch_writes {
             return;

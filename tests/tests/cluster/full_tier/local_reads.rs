@@ -1,4 +1,4 @@
-//! A mount reads the chunk files of the node on its machine, and still returns only what the primaries would.
+//! A mount reads the data files of the node on its machine, and still returns only what the primaries would.
 
 use crate::stored_chunks::chunks_of_node;
 use std::fs::{self, File, OpenOptions};

@@ -1,4 +1,4 @@
-//! The socket on which a mount receives one chunk file (design 15.3).
+//! The socket on which a mount receives the data file of one chunk (design 15.3).
 //!
 //! Guarantees: no other user can bind its path or learn it, so only the node that was told the id can send to it.
 

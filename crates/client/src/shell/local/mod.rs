@@ -1,4 +1,4 @@
-//! The chunk files that a mount holds of the node on its own machine, and for how long (design 15.3).
+//! The data files that a mount holds of the node on its own machine, and for how long (design 15.3).
 //!
 //! Guarantees: the session's thread reads only what is in the page cache; files are closed when their node releases the disk or ends, and after
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.

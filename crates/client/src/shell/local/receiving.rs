@@ -1,4 +1,4 @@
-//! Gets the descriptor of one chunk file from the local node, in the exchange that `weft_proto::local` describes.
+//! Gets the descriptor of one chunk's data file from the local node, in the exchange that `weft_proto::local` describes.
 
 use super::inbox::{Inbox, random};
 use crate::core::LocalRead;

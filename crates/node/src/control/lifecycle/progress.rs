@@ -12,7 +12,7 @@ use weft_raft::MetaGroup;
 pub(crate) async fn report(local: Rc<LocalNode>, group: MetaGroup, data: Rc<DataLink>) {
     let Some(parent) = Reporter::to_parent() else { return };
     while group.take_turn().await.is_ok() {
-        // Before the registration the disks may still be opening, which takes minutes on a large one.
+        // Before the registration the disks may still be opening, which takes hours if one is migrated.
         if local.incarnation().is_some() && !data.responds().await {
             return;
         }

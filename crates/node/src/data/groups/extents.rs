@@ -1,6 +1,6 @@
-//! What a machine asks of trailers: which blocks of a chunk are present, with which hashes, and how far an object reaches.
+//! What a machine asks of the stored hashes: which blocks of a chunk are present, with which hashes, and how far an object reaches.
 //!
-//! Guarantees: the store is asked at once; a trailer that is not in memory is read by another thread, and the machine hears later then.
+//! Guarantees: the store is asked at once; a page of hashes that is not in memory is read by another thread, and the machine hears later then.
 //! Must not know: who wants to know.
 
 use super::Machines;

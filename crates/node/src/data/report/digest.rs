@@ -1,7 +1,7 @@
 //! Hash over the contents of each replica of a volume, for tests and for people who want to be sure.
 //!
 //! Guarantees: replicas with the same present blocks have the same digest, whether a block is still in the journal or
-//! already in its chunk file. Another thread reads the hashes, one at a time. Must not know: what the blocks hold.
+//! already in its slot. Another thread reads the hashes, one at a time. Must not know: what the blocks hold.
 
 use crate::bridge::DigestProgress;
 use crate::data::group_key::GroupKey;

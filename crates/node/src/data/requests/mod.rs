@@ -12,7 +12,7 @@
 //! | `write_budget` | who gets the write budget, and who gives it back |
 //! | `forwarding` | those that another shard of this node has to answer, or another node for a client that cannot reach it |
 //! | `copies` | copies that were taken on and wait for their source |
-//! | `local_files` | chunk files that a mount on this machine reads by itself |
+//! | `local_files` | data files that a mount on this machine reads by itself |
 //! | `repair_reads` | what another node reads to repair a block of its own |
 //!
 //! Guarantees: a request is looked at only when the map it names is applied; lease check, session check and sequencing

@@ -217,7 +217,7 @@ fn a_flipped_byte_is_never_returned_and_is_repaired_from_another_member() {
         fill_until_checkpointed(&cluster, &client).await;
         let primary = cluster.leader_of(client.pg(chunk));
         let second_block = &pattern(42, 4)[BLOCK_SIZE..BLOCK_SIZE + 64];
-        assert_eq!(damage(&cluster.disk_path(primary), second_block), 1, "the block is in one chunk file");
+        assert_eq!(damage(&cluster.disk_path(primary), second_block), 1, "the block is in one data file");
         assert_eq!(client.read(chunk, 0, 4 * BLOCK_SIZE).await, pattern(42, 4));
         let deadline = Instant::now() + patience(Duration::from_secs(30));
         while cluster.counter(primary, "blocks_repaired").await == 0 {

@@ -70,7 +70,7 @@ pub(crate) struct Peer {
     pub(super) patience: Patience,
     /// When it left the set for making no progress, if nothing was heard of it since.
     pub left_in_silence: Option<BootTime>,
-    /// It asks to be taken out, and has taken part in nothing since (decision 0024).
+    /// It asks to be taken out, and has taken part in nothing since (decision 0059).
     pub withdrawn: bool,
     /// Promotion is under way since this set: counts for everything until a later set is known (design 5.7).
     pub candidate: Option<SetVersion>,

@@ -22,7 +22,7 @@ impl Room {
     const NOT_ASKED: Self = Self::Enough { absent_blocks: 0 };
 }
 
-/// What a new chunk file takes beside its blocks, about: trailers of a chunk of 4 MiB, and what the filesystem knows of it.
+/// What a new chunk takes beside its blocks, about: the hashes of a chunk of 4 MiB, and what the filesystem knows of it.
 const FILE_BLOCKS: u64 = 8;
 
 /// A change is admitted when every member has room for the blocks that it makes present. Blocks that are present have theirs.

@@ -104,8 +104,8 @@ mod tests {
     fn a_target_that_knows_which_hashes_it_has_lost_keeps_its_other_blocks() {
         let ours = digest(&[7, 8, 0, 9], 9);
         assert_eq!(compare(Some(&ours), Some(&digest(&[7, LOST, LOST, 9], 9))).0, Difference::Blocks(runs(&[(1, 2)])));
-        let with_lost_trailer = compare(Some(&ours), Some(&ChunkDigest::all_unknown(9, TruncateGeneration(0)))).0;
-        assert_eq!(with_lost_trailer, Difference::DeleteThen(runs(&[(0, 2), (3, 1)])));
+        let with_lost_hashes = compare(Some(&ours), Some(&ChunkDigest::all_unknown(9, TruncateGeneration(0)))).0;
+        assert_eq!(with_lost_hashes, Difference::DeleteThen(runs(&[(0, 2), (3, 1)])));
     }
 
     #[test]

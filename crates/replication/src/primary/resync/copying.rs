@@ -39,7 +39,7 @@ pub(super) struct Copying {
     /// The most that is under way, whatever the target takes.
     window_bytes: usize,
     refilled: BootTime,
-    /// Our own trailer of a chunk to copy does not verify.
+    /// Our own hashes of a chunk to copy do not verify.
     pub has_met_damage: bool,
     /// Since then it has met such chunks, and has compared or copied no other.
     pub blocked_since: Option<BootTime>,
@@ -174,7 +174,7 @@ impl Copying {
         self.blocked_since = (difference == Difference::Unknown).then(|| self.blocked_since.unwrap_or(cx.clock.now));
         match difference {
             Difference::Unknown => {
-                // Our own trailer does not verify. Ask again later: scrub may have repaired it.
+                // Our own hashes do not verify. Ask again later: a rewrite may have restored them.
                 self.has_met_damage = true;
                 self.active.insert(chunk, ChunkCopy::Hashing { asked: cx.clock.now });
             }

@@ -418,7 +418,7 @@ impl Run {
             Stage::ListingOwn { after } => self.list_own(cx, needs, after),
             Stage::ListingRemoved { after } => self.list_removed(cx, after),
             Stage::Listing { .. } if asks_again => self.ask_listing(cx, needs),
-            // It cannot withdraw before the target is level, and cannot make it level (decision 0024).
+            // It cannot withdraw before the target is level, and cannot make it level (decision 0059).
             Stage::Copying if self.copying.has_met_damage && now.since(self.began) >= DAMAGED_SOURCE_PATIENCE => {
                 let other =
                     needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());

@@ -19,7 +19,7 @@ use weft_store::scrub::{ASIDE_DIR, AsideDir, ContentSum};
 use weft_types::error::NotServing;
 use weft_types::{BootTime, ChunkId, DataError, Epoch, EventKind, LogPosition, Member};
 
-/// Their trailers are under 1 % of their data, and a hard disk reads them in a second.
+/// Their hashes are under 1 % of their data, and a hard disk reads them in a second.
 pub(super) const CHUNKS_PER_PAGE: usize = 64;
 const NOT_NOW: DataError = DataError::NotServing { reason: NotServing::Moving };
 

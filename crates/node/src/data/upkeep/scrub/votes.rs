@@ -58,7 +58,7 @@ impl Votes {
 
     /// Of one chunk. `sums` is in the order of the replicas.
     pub(super) fn count(&mut self, sums: &[SummedContents]) {
-        // A replica that has lost a trailer is resynced anyway (decision 0024).
+        // A replica that has lost hashes gets them back by a rewrite (decision 0073).
         if sums.contains(&SummedContents::Unknown) || sums.iter().all(|sum| *sum == sums[0]) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Prunes a layer, and remembers how far, so that the next prune reads only the trailers of chunks that were written since.
+//! Prunes a layer, and remembers how far, so that the next prune reads only the hashes of chunks that were written since.
 //!
 //! Guarantees: what is remembered only spares work. A new primary, or one that has dropped it, looks at every chunk.
 
