@@ -158,6 +158,8 @@ pub struct Member {
     pub cluster: String,
     pub id: NodeId,
     pub config: NodeConfig,
+    /// The disks that the node would migrate at its next start.
+    pub unconverted_disks: Vec<PathBuf>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -345,6 +347,7 @@ pub(crate) mod fixtures {
                 cluster: cluster.clone(),
                 id: NodeId(number),
                 config: NodeConfig::default(),
+                unconverted_disks: Vec::new(),
             })),
             identity: Some(LocalIdentity { cluster, is_administrator: true }),
             units: [NODE_UNIT].into_iter().chain(COMPANION_UNITS).map(|name| (name.to_owned(), running)).collect(),

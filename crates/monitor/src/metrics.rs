@@ -54,12 +54,7 @@ const OF_NODES: [(&str, &str, &str, f64); 21] = [
         "Chunks in which a replica of the node differed from the majority",
         1.0,
     ),
-    (
-        "weft_node_scrubbed_blocks",
-        "scrubbed_blocks",
-        "Blocks of chunks that the scrub verified, holes included",
-        1.0,
-    ),
+    ("weft_node_scrubbed_blocks", "scrubbed_blocks", "Blocks of chunks that the scrub verified, holes included", 1.0),
     ("weft_node_bad_blocks", "blocks_bad", "Blocks that failed their checksum", 1.0),
     ("weft_node_repaired_blocks", "blocks_repaired", "Bad blocks that were repaired from another replica", 1.0),
     ("weft_node_lost_blocks", "blocks_unrepairable", "Bad blocks that could not be repaired from another replica", 1.0),

@@ -52,6 +52,8 @@ pub enum DiskChangeError {
     Journal(#[from] JournalError),
     #[error("{} is a disk with a journal already: add it without --journal, then use `weft disk move-journal`", .0.display())]
     HasJournal(PathBuf),
+    #[error("{} has an earlier disk format, whose migration may take hours: add it to `disks` in node.toml, and restart the node", .0.display())]
+    NeedsMigration(PathBuf),
 }
 
 /// Changes the disks of one node. Everything here blocks.
@@ -130,6 +132,9 @@ impl DiskChanges {
         } else {
             crate::data::check_disk(path, self.cluster, self.node)
                 .map_err(|_| DiskChangeError::NotEmpty(path.to_owned()))?;
+            if crate::data::needs_migration(path) {
+                return Err(DiskChangeError::NeedsMigration(path.to_owned()));
+            }
             let location = crate::devices::journal_of(path).and_then(|journal| journal.location).map(PathBuf::from);
             if journal.is_some_and(|journal| Some(journal) != location.as_deref()) {
                 return Err(DiskChangeError::HasJournal(path.to_owned()));

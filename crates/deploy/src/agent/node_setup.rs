@@ -20,7 +20,8 @@ use weft_node::layout::NodeLayout;
 /// In the node's directory, while the node is being made.
 const ATTEMPT_FILE: &str = "deploying.json";
 /// What formatting puts into a disk's directory (ON-DISK.md).
-const FORMATTED: [&str; 9] = ["superblock", "state", "lock", "ballast", "journal", "data", "hashes", "index.a", "index.b"];
+const FORMATTED: [&str; 9] =
+    ["superblock", "state", "lock", "ballast", "journal", "data", "hashes", "index.a", "index.b"];
 
 #[derive(Serialize, Deserialize)]
 struct Attempt {
@@ -42,7 +43,10 @@ pub(super) fn state() -> LocalNode {
         (Err(IdentityError::Unfinished { .. }), _) if attempt_file().exists() => LocalNode::Interrupted,
         (Err(IdentityError::Absent(_)), Ok(_)) => LocalNode::None,
         (Ok(node), Ok(config)) => {
-            LocalNode::Member(Box::new(Member { cluster: node.cluster.to_string(), id: node.node, config }))
+            let disks = config.disks.iter().map(|disk| layout.disk(disk));
+            let unconverted_disks = disks.filter(|disk| weft_node::data::needs_migration(disk)).collect();
+            let cluster = node.cluster.to_string();
+            LocalNode::Member(Box::new(Member { cluster, id: node.node, config, unconverted_disks }))
         }
         (_, Err(error)) => LocalNode::Unusable(error.to_string()),
         (Err(error), _) => LocalNode::Unusable(error.to_string()),
@@ -118,8 +122,7 @@ fn clear_disk(disk: &Path) -> io::Result<()> {
     let has_data_files = !weft_node::setup::is_empty(&disk.join("data"))?;
     let is_foreign = |name: &&std::ffi::OsString| {
         let name = name.to_string_lossy();
-        !FORMATTED.contains(&name.trim_end_matches(".new"))
-            || name == "data" && has_data_files
+        !FORMATTED.contains(&name.trim_end_matches(".new")) || name == "data" && has_data_files
     };
     match names.iter().find(is_foreign) {
         Some(name) if !planted(Mutant::DiscardForeignFiles) => {

@@ -3,7 +3,7 @@
 //! Guarantees: a node is restarted only if health says that writes go on without it, and no step begins while there is a problem that the
 //! operator has not accepted (decision 0069).
 
-use crate::facts::{ClusterView, ServiceView};
+use crate::facts::{ClusterView, Facts, ServiceView};
 use crate::mutants::{Mutant, planted};
 use weft_types::NodeId;
 
@@ -36,6 +36,18 @@ impl Gate {
     }
 }
 
+/// The restart of a node must not wait hours for the migration of a disk.
+pub(super) fn check_disks(facts: &Facts) -> Result<(), String> {
+    let Some(disk) = facts.member().and_then(|member| member.unconverted_disks.first()) else { return Ok(()) };
+    Err(format!(
+        "{} has not converted the disk {} to format 5. Let release 0.4.0 finish the conversion, which `weft disk list` shows. Or stop \
+         that node, install the package there, and let the node migrate the disk at its start, which takes about six hours for each \
+         terabyte on a hard disk",
+        facts.short_name(),
+        disk.display()
+    ))
+}
+
 /// A quarantine is only a warning, but it keeps replicas out of sync, so a wait for the resync names it.
 pub(super) fn with_sickness(problem: String, view: &ClusterView) -> String {
     let is_sickness =
@@ -60,7 +72,8 @@ pub(super) fn weakened_service(before: &[ServiceView], view: &ClusterView) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::fixtures::view;
+    use crate::facts::LocalNode;
+    use crate::facts::fixtures::{member, view};
     use crate::mutants::plant;
 
     #[test]
@@ -74,6 +87,19 @@ mod tests {
         assert!(Gate { allows_pause: true, ..Gate::default() }.need_of(&view, NodeId(3)).is_some());
         plant(Some(Mutant::RestartNeededNode));
         assert_eq!(gate.need_of(&view, NodeId(2)), None);
+    }
+
+    #[test]
+    fn a_node_with_an_unconverted_disk_is_not_upgraded() {
+        let mut facts = member(2);
+        assert_eq!(check_disks(&facts), Ok(()));
+        let LocalNode::Member(node) = &mut facts.node else { panic!("no member") };
+        node.unconverted_disks.push("/srv/disk1".into());
+        let why = check_disks(&facts).unwrap_err();
+        assert!(
+            why.starts_with("node2 has not converted the disk /srv/disk1") && why.contains("`weft disk list`"),
+            "{why}"
+        );
     }
 
     #[test]

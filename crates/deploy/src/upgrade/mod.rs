@@ -10,7 +10,7 @@ use crate::facts::{ClusterView, NODE_UNIT, PackageFacts};
 use crate::protocol::Action;
 use crate::servers::{Reach, Server, Servers, open_package};
 use crate::{PlannedStep, Progress, Summary};
-use gate::{Gate, weakened_service, with_sickness};
+use gate::{Gate, check_disks, weakened_service, with_sickness};
 use plan::{Plan, Step};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -57,6 +57,7 @@ impl Upgrade {
         servers.for_each(|_, server| server.lock())?;
         let packages = servers.for_each(|_, server| {
             check_server(server)?;
+            check_disks(&server.facts).map_err(|why| Failure::failed(format!("{why}; nothing was changed")))?;
             let package = server.send_package(&wanted.package)?;
             check_package(server, &package).map(|()| package)
         })?;

@@ -59,7 +59,8 @@ mod tests;
 
 pub(crate) use disks::opening::format_disk_with;
 pub use disks::opening::{
-    NodeDisk, OpenDiskError, OpenedDisk, OpenedDisks, check_disk, format_disk, open_disk, open_disks, open_on,
+    NodeDisk, OpenDiskError, OpenedDisk, OpenedDisks, check_disk, format_disk, needs_migration, open_disk, open_disks,
+    open_on,
 };
 pub use disks::proof::{CacheLife, MARK_FILE};
 pub use handle::DataNodeHandle;

@@ -271,6 +271,12 @@ pub fn check_disk(path: &Path, cluster: ClusterId, node: NodeId) -> Result<(), O
     Ok(weft_store::check_disk(&disk, Expected { cluster, disk: None, node: Some(node) })?)
 }
 
+/// Whether an opening would migrate the disk first, which may take hours. Changes nothing, and works beside a running node.
+#[must_use]
+pub fn needs_migration(path: &Path) -> bool {
+    path.join("chunks").is_dir()
+}
+
 /// Opens and recovers one disk of this node. Blocks.
 ///
 /// # Errors
