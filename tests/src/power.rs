@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, is_dead, wait_until};
 use crate::program::run;
 use rustix::ioctl::{Setter, ioctl, opcode};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
@@ -20,6 +21,7 @@ pub struct Boxes {
     image: PathBuf,
     mounted: PathBuf,
     nodes: Vec<PathBuf>,
+    cuts: u32,
 }
 
 impl Boxes {
@@ -33,14 +35,15 @@ impl Boxes {
         File::create(&image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
         let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
         fs::create_dir(&mounted).unwrap();
-        let nodes = (1..=NODES).map(|number| cluster.data().join(format!("node-{number}"))).collect();
-        let boxes = Self { image, mounted, nodes };
+        let nodes = (1..=NODES).map(|number| cluster.data().join(format!("node-{number}")));
+        let boxes = Self { image, mounted, nodes: nodes.filter(|node| node.exists()).collect(), cuts: 0 };
         let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&boxes.image).arg(&boxes.mounted));
         for node in &boxes.nodes {
             let _ = run(Command::new("cp").arg("-a").arg(node).arg(&boxes.mounted));
             fs::remove_dir_all(node).unwrap();
             fs::create_dir(node).unwrap();
         }
+        rustix::fs::syncfs(File::open(&boxes.mounted).unwrap()).unwrap();
         boxes.bind();
         boxes
     }
@@ -66,9 +69,10 @@ impl Boxes {
             // Threads of a killed process may hold it for another moment.
             let _ = run(Command::new("umount").arg("--lazy").arg(place));
         }
-        let survived = self.image.with_extension("survived");
+        self.cuts += 1;
+        let survived = self.image.with_extension(format!("survived-{}", self.cuts));
         let _ = run(Command::new("cp").args(["--sparse=always", "--reflink=auto"]).arg(&self.image).arg(&survived));
-        self.image = survived;
+        fs::remove_file(std::mem::replace(&mut self.image, survived)).unwrap();
         let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mounted));
         self.bind();
     }
@@ -78,12 +82,17 @@ impl Boxes {
     /// # Panics
     /// When a node does not run or does not end.
     pub fn lose_power(&mut self, cluster: &Cluster) {
-        let processes: Vec<String> = (1..=NODES)
-            .flat_map(|number| cluster.processes_of_node(number))
-            .map(|process| process.as_raw_nonzero().to_string())
-            .collect();
-        let _ = run(Command::new("kill").arg("-9").args(&processes));
+        self.lose_power_with(&(1..=NODES).flat_map(|number| cluster.processes_of_node(number)).collect::<Vec<_>>());
+    }
+
+    /// The same for these processes, which are all that use the file system.
+    ///
+    /// # Panics
+    /// When one does not run or does not end.
+    pub fn lose_power_with(&mut self, processes: &[Pid]) {
+        processes.iter().try_for_each(|process| kill_process(*process, Signal::KILL)).unwrap();
         self.cut_power();
+        let processes: Vec<String> = processes.iter().map(|process| process.as_raw_nonzero().to_string()).collect();
         wait_until("the boxes to be off", Duration::from_secs(30), || processes.iter().all(|process| is_dead(process)));
         self.start_up();
     }

@@ -165,7 +165,8 @@ impl DevCluster {
     /// Brings the blocks of every replica into the page cache, also of those that serve no reads now.
     pub fn read_all_replicas(&self) -> Result<(), String> {
         // tar skips holes, and reads nothing if it writes to /dev/null.
-        let line = r#"for files in data hashes; do tar -cS "$1"/node-*/disks/*/$files "$2"/*/$files | cat > /dev/null; done"#;
+        let line =
+            r#"for files in data hashes; do tar -cS "$1"/node-*/disks/*/$files "$2"/*/$files | cat > /dev/null; done"#;
         capture(Command::new("sh").args(["-c", line, "sh"]).arg(self.data()).arg(self.new_disks())).map(drop)
     }
 

@@ -59,18 +59,45 @@ fn what_the_first_release_has_stored_opens_whole() {
     assert_eq!(open_archives(|name| name.contains(FIRST_RELEASE)), BTreeSet::from([2]));
 }
 
+fn disk_of(data: &Path, node: usize) -> PathBuf {
+    data.join(format!("node-{node}/disks/0"))
+}
+
+fn needs_migration(disk: &Path) -> bool {
+    disk.join("chunks").is_dir()
+}
+
+/// A node serves only after the migration of its disk.
+fn assert_migrated(cluster: &Cluster, nodes: usize) {
+    let disks = cluster.json(&["disk", "list"]);
+    for node in 1..=nodes {
+        let (listed, disk) = (&disks[node - 1], disk_of(cluster.data(), node));
+        assert!(listed["format"] == 5 && listed.get("conversion").is_some_and(|it| it.is_null()), "{listed}");
+        assert!(!needs_migration(&disk) && !disk.join("chunks").exists(), "{}", disk.display());
+    }
+}
+
+fn archives() -> Vec<PathBuf> {
+    let mut archives: Vec<PathBuf> = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path()).collect();
+    archives.sort();
+    archives
+}
+
+/// An external journal has moved with the archive. Returns the disk's format.
+fn relink_journal(data: &Path) -> u32 {
+    let disk = weft_store::RealDisk::new(disk_of(data, 1)).unwrap();
+    let format = weft_store::inspect::describe_disk(&disk).unwrap().format_version;
+    weft_store::fault::relink_journal(&disk, data.join("flash").to_str().unwrap()).unwrap();
+    format
+}
+
 /// Returns their disk formats.
 fn open_archives(is_wanted: impl Fn(&str) -> bool) -> BTreeSet<u32> {
-    let mut archives: Vec<PathBuf> = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path()).collect();
-    archives.retain(|archive| is_wanted(&archive.file_name().unwrap().to_string_lossy()));
-    archives.sort();
     let mut formats = BTreeSet::new();
-    for archive in archives {
+    for archive in archives().into_iter().filter(|archive| is_wanted(&archive.file_name().unwrap().to_string_lossy())) {
         eprintln!("{}", archive.display());
         let mut cluster = Cluster::take_up(&archive, &["--nodes", "1"], |data| {
-            let disk = weft_store::RealDisk::new(data.join("node-1/disks/0")).unwrap();
-            formats.insert(weft_store::inspect::describe_disk(&disk).unwrap().format_version);
-            weft_store::fault::relink_journal(&disk, data.join("flash").to_str().unwrap()).unwrap();
+            formats.insert(relink_journal(data));
         });
         check_sums(cluster.mount());
         check_names(cluster.mount());
@@ -81,12 +108,7 @@ fn open_archives(is_wanted: impl Fn(&str) -> bool) -> BTreeSet<u32> {
         // What is written now stands beside it, also after the next start.
         let path = cluster.mount().join("new");
         fs::write(&path, pattern(1, 0, BYTES)).unwrap();
-        wait_until("the disk to be converted", HEAL_PATIENCE, || {
-            let disk = cluster.json(&["disk", "list"])[0].take();
-            disk["format"] == 5
-                && disk["conversion"].is_null()
-                && !cluster.data().join("node-1/disks/0/chunks").exists()
-        });
+        assert_migrated(&cluster, 1);
         cluster.stop();
         cluster.run_dev();
         assert!(fs::read(&path).unwrap() == pattern(1, 0, BYTES));

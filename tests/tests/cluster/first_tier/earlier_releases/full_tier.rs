@@ -1,23 +1,28 @@
 //! The clusters of `tests/stored-states/` open with all their bytes: stopped, killed, half converted, with uncommitted entries, and with a
 //! Raft log that passes through the feature levels.
 
-use super::{check_names, check_sums};
+mod power_cuts;
+
+use super::{assert_migrated, check_names, check_sums};
 use std::fs;
-use std::path::Path;
-use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
+use std::path::{Path, PathBuf};
+use weft_tests::cluster::{Cluster, pattern};
 use weft_tests::stored::compare_with_expected;
 
+fn archive(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored-states/{name}.tar.xz"))
+}
+
 fn opens_whole(name: &str, nodes: usize) -> Cluster {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored-states/{name}.tar.xz"));
-    let mut cluster = Cluster::take_up(&archive, &["--nodes", &nodes.to_string()], |_| {});
+    starts_whole(Cluster::unpack(&archive(name)), nodes)
+}
+
+fn starts_whole(mut cluster: Cluster, nodes: usize) -> Cluster {
+    cluster.run_dev_with(&["--nodes", &nodes.to_string()]);
     let unanswered = compare_with_expected(&cluster);
     let (path, written) = (cluster.mount().join("new"), pattern(1, 0, 5 << 20));
     fs::write(&path, &written).unwrap();
-    wait_until("all disks to have format 5", HEAL_PATIENCE, || {
-        let disks = cluster.json(&["disk", "list"]);
-        let converted = disks.as_array().unwrap().iter().filter(|it| it["format"] == 5 && it["conversion"].is_null());
-        converted.count() == nodes
-    });
+    assert_migrated(&cluster, nodes);
     cluster.wait_healthy();
     cluster.assert_replicas_identical();
     cluster.stop();
@@ -40,7 +45,7 @@ fn three_nodes_that_were_killed_open_whole() {
 }
 
 #[test]
-fn incoming_files_and_uncommitted_entries_open_whole() {
+fn direct_writes_and_uncommitted_entries_open_whole() {
     opens_whole("868b5efb-uncommitted", 3);
 }
 
