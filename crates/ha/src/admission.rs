@@ -2,6 +2,7 @@
 
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
+use crate::phase::Phase;
 use crate::record::{Holder, Lives, Vm};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +56,8 @@ pub fn admit(
         let reverted = || Vm { pending: crate::pending::Pending::default(), ..vm.with_layout(layout.clone()) };
         crate::whereabouts::redefined(vm, layout).filter(|_| was_here).or_else(|| is_revert.then(reverted))
     });
-    let vm = &Vm { is_at_rest: false, ..redefined.unwrap_or_else(|| vm.clone()) };
+    let mut vm = redefined.unwrap_or_else(|| vm.clone());
+    vm.evidence.is_at_rest = false;
     if disks != vm.disks && !is_revert && !planted(Mutant::AdmitOtherDisks) {
         return Err(format!(
             "VM {name} last ran with the disks {}, and this definition has {}: define it as on its last host, or accept these disks \
@@ -64,13 +66,13 @@ pub fn admit(
             disks.join(", ")
         ));
     }
-    admit_beside_holders(&name, vm, me, lives, arrival)
+    admit_beside_holders(&name, &vm, me, lives, arrival)
 }
 
 /// Decides by the hosts that run the VM, or may still run it.
 fn admit_beside_holders(name: &str, vm: &Vm, me: &Holder, lives: &Lives, arrival: Arrival) -> Result<Vm, String> {
     let is_in_the_way = |holder: &&Holder| *holder != me && lives.get(holder.session).is_some();
-    let other = vm.owner.iter().chain(&vm.target).find(is_in_the_way).filter(|_| !planted(Mutant::AdmitBesideOwner));
+    let other = vm.holders().find(is_in_the_way).filter(|_| !planted(Mutant::AdmitBesideOwner));
     match (arrival, other) {
         (Arrival::Restore, _) => Err(format!(
             "VM {name} is protected by weft ha, so its disks may have changed since its memory was saved: start it with `virsh start \
@@ -92,7 +94,7 @@ fn admit_beside_holders(name: &str, vm: &Vm, me: &Holder, lives: &Lives, arrival
             vm.grace().as_secs()
         )),
         // The agent's own start.
-        (Arrival::Start, None) if vm.owner.as_ref() == Some(me) && !vm.has_started => Ok(vm.clone()),
+        (Arrival::Start, None) if vm.phase == Phase::Starting(me.clone()) => Ok(vm.clone()),
         (Arrival::Start, None) => Ok(Vm { failures: Vec::new(), ..vm.claimed_by(me) }),
     }
 }

@@ -1,11 +1,14 @@
-//! What the agent of one host does next about one VM (design 14). Pure: the agent brings a view, and carries the action out.
+//! What the agent of one host does next about one VM (design 14). Pure: `plan` makes a view from the agent's facts.
 //!
 //! Guarantees: a VM is claimed only when every session that held it has been down for the grace time and is fenced. Must not know: libvirt,
 //! the cluster, or a clock.
 
+pub(crate) mod plan;
+
 use crate::mutants::{Mutant, planted};
 use crate::pending::Pending;
-use crate::record::{Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
+use crate::phase::{Condition, Phase};
+use crate::record::{Evidence, Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
 use crate::whereabouts::{self, Live};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -115,7 +118,7 @@ pub fn failure(vm: &Vm, host: &str, why: &str) -> (Vm, (EventKind, String)) {
     } else {
         "it is started again"
     };
-    let kind = if vm.has_started { EventKind::VmRestarted } else { EventKind::VmStartFailed };
+    let kind = if vm.has_started() { EventKind::VmRestarted } else { EventKind::VmStartFailed };
     (next, (kind, format!("{why}; {then}")))
 }
 
@@ -127,13 +130,13 @@ pub fn left_with_host(vm: &Vm) -> (Vm, &'static str) {
         Wanted::Running => "was shut down with its host, and is started when a host can take it",
         Wanted::Stopped => "has stopped",
     };
-    (Vm { wanted, owner: None, ..vm.clone() }, what)
+    (Vm { wanted, ..vm.released() }, what)
 }
 
 /// With an event if it has a new doubt.
 #[must_use]
 pub fn record_disks(vm: &Vm, next: Vm) -> Action {
-    let news = next.doubt.as_ref().filter(|_| vm.doubt.is_none());
+    let news = next.evidence.doubt.as_ref().filter(|_| vm.evidence.doubt.is_none());
     let event = news.map(|doubt| (EventKind::VmStartFailed, format!("is not started any more, because {doubt}")));
     Action::Record(Box::new(next), event)
 }
@@ -143,13 +146,13 @@ impl Watch {
         let unchanged_for = self.take_in(view);
         let View { me, vm, domain, .. } = *view;
         let watched_for = view.now.since(*self.first_viewed_at.get_or_insert(view.now));
-        if vm.owner.as_ref() == Some(me) {
+        if vm.owner() == Some(me) {
             return self.as_owner(view, unchanged_for);
         }
         if domain == Domain::Running {
             return adopt(view);
         }
-        if vm.owner.is_none() && vm.has_started && view.others_may_boot && watched_for < vm.grace() {
+        if vm.phase == (Phase::Unowned { has_run: true }) && view.others_may_boot && watched_for < vm.grace() {
             // When power returns, the first host to boot would take all VMs. The turns count from the end of this wait.
             self.unchanged = None;
             return None;
@@ -157,11 +160,12 @@ impl Watch {
         if vm.target.as_ref() != Some(me) {
             return self.as_standby(view, unchanged_for).filter(|_| matches!(domain, Domain::Off(_)));
         }
-        let has_source = vm.owner.as_ref().is_some_and(|owner| self.down_for(owner, view.now) < Some(vm.grace()));
+        let has_source = vm.owner().is_some_and(|owner| self.down_for(owner, view.now) < Some(vm.grace()));
         match domain {
             Domain::Off(_) if !has_source || unchanged_for >= ARRIVES_WITHIN => {
                 // A source that was lost may have released its locks for this host, but no disk changes during a migration.
-                record_silently(Vm { target: None, is_at_rest: !has_source, ..vm.clone() })
+                let evidence = Evidence { is_at_rest: !has_source, ..vm.evidence.clone() };
+                record_silently(Vm { target: None, evidence, ..vm.clone() })
             }
             Domain::InTransit if !has_source => Some(Action::Destroy),
             _ => None,
@@ -172,7 +176,7 @@ impl Watch {
     fn take_in(&mut self, &View { now, vm, lives, domain, .. }: &View<'_>) -> Duration {
         let is_unbroken = self.viewed_at.replace(now).is_some_and(|before| now.since(before) <= LONGEST_GAP);
         let earlier = std::mem::take(&mut self.down_since);
-        for session in vm.owner.iter().chain(&vm.target).map(|holder| holder.session) {
+        for session in vm.holders().map(|holder| holder.session) {
             let since = match lives.get(session).filter(|life| !life.struck) {
                 Some(life) => life
                     .silent_ms
@@ -199,7 +203,7 @@ impl Watch {
         }
         match (domain, &vm.target) {
             (Domain::Off(Ended::Migrated), Some(target)) => {
-                let moved = Vm { owner: Some(target.clone()), target: None, ..vm.clone() };
+                let moved = Vm { phase: vm.phase.moved_to(target.clone()), target: None, ..vm.clone() };
                 record(moved, EventKind::VmChanged, format!("has migrated to {}", target.host))
             }
             (_, Some(target)) if self.down_for(target, now) >= Some(vm.grace()) => {
@@ -214,37 +218,38 @@ impl Watch {
             (Domain::Running, _) if vm.wanted == Wanted::Stopped && unchanged_for >= vm.shutdown_time() => {
                 Some(Action::Destroy)
             }
-            (Domain::Running, _) if vm.wanted == Wanted::Stopped && vm.has_started => {
+            (Domain::Running, _) if vm.wanted == Wanted::Stopped && vm.has_started() => {
                 self.shutdown_at.take_if(|at| now.since(*at) >= SHUTDOWN_EVERY);
                 self.shutdown_at.is_none().then(|| {
                     self.shutdown_at = Some(now);
                     Action::Shutdown
                 })
             }
-            (Domain::Running, _) if vm.has_started && view.halt.or(vm.halt).is_some() => {
+            (Domain::Running, _) if vm.has_started() && view.halt.or(vm.halt()).is_some() => {
                 self.when_halted(view, unchanged_for)
             }
             (Domain::Running, _) => {
-                let mut seen = Vm { has_started: true, last_host: Some(me.host.clone()), ..vm.clone() };
-                seen.is_stalled = view.is_stalled;
+                let phase = Phase::Started(me.clone(), Condition::of(None, view.is_stalled));
+                let mut seen = Vm { phase, last_host: Some(me.host.clone()), ..vm.clone() };
                 seen.failures.retain(|_| unchanged_for < STABLE_AFTER);
                 record_silently(seen.clone()).filter(|_| seen != *vm)
             }
         }
     }
 
-    fn when_halted(&mut self, &View { now, vm, halt, .. }: &View<'_>, unchanged_for: Duration) -> Option<Action> {
-        let (seen, is_due) =
-            (Vm { halt, ..vm.clone() }, self.resumed_at.is_none_or(|at| now.since(at) >= RESUME_EVERY));
+    fn when_halted(&mut self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        let View { now, me, vm, halt, is_stalled, .. } = *view;
+        let seen = Vm { phase: Phase::Started(me.clone(), Condition::of(halt, is_stalled)), ..vm.clone() };
+        let is_due = self.resumed_at.is_none_or(|at| now.since(at) >= RESUME_EVERY);
         match halt {
             None if is_due => record(seen, EventKind::VmChanged, "runs again"),
-            Some(Halt::IoError) if vm.halt != halt => record(seen, EventKind::VmChanged, "is paused by an I/O error"),
+            Some(Halt::IoError) if vm.halt() != halt => record(seen, EventKind::VmChanged, "is paused by an I/O error"),
             Some(Halt::IoError) if is_due && vm.target.is_none() => {
                 self.resumed_at = Some(now);
                 Some(Action::Resume)
             }
             // First, because libvirt forgets the crash when the guest is destroyed.
-            Some(Halt::Crashed) if vm.halt != halt => record_silently(seen),
+            Some(Halt::Crashed) if vm.halt() != halt => record_silently(seen),
             Some(Halt::Crashed) if unchanged_for >= CRASH_PATIENCE => Some(Action::DestroyCrashed),
             _ => None,
         }
@@ -253,7 +258,7 @@ impl Watch {
     fn as_standby(&self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
         let View { vm, loss, .. } = *view;
         if let Some(doubt) = loss.filter(|_| !planted(Mutant::ClaimUnaccounted)) {
-            return Some(record_disks(vm, Vm { doubt: Some(doubt.to_owned()), ..vm.clone() }));
+            return Some(record_disks(vm, vm.clone().with_doubt(Some(doubt.to_owned()))));
         }
         if vm.wanted == Wanted::Stopped || vm.is_given_up() && !planted(Mutant::StartForEver) {
             return None;
@@ -285,8 +290,9 @@ impl Watch {
         if unfenced.peek().is_some() && !planted(Mutant::ClaimBeforeFence) {
             return unfenced.find(|life| !life.struck).map(|life| Action::Evict(life.session));
         }
-        let claimed = Vm { is_at_rest: true, copying: None, ..vm.claimed_by(me) };
-        match &vm.owner {
+        let mut claimed = vm.claimed_by(me).at_rest();
+        claimed.evidence.copying = None;
+        match vm.owner() {
             Some(owner) => {
                 let what =
                     format!("is started here, because {} has been down for {} s", owner.host, down_for.as_secs());
@@ -299,25 +305,25 @@ impl Watch {
 
 /// A guest that runs under a lease holds QEMU's locks on its disks, whatever the record says.
 fn adopt(&View { me, vm, .. }: &View<'_>) -> Option<Action> {
-    if vm.owner.as_ref().is_some_and(|owner| owner.host == me.host) {
+    if vm.owner().is_some_and(|owner| owner.host == me.host) {
         // Its disks may be those of this host's former session.
         return None;
     }
     let has_migrated = vm.target.as_ref() == Some(me);
     let wanted = if has_migrated { vm.wanted } else { Wanted::Running };
     let what = if has_migrated { "has migrated to this host" } else { "runs here" };
-    record(Vm { wanted, has_started: true, failures: Vec::new(), ..vm.claimed_by(me) }, EventKind::VmChanged, what)
+    record(Vm { wanted, failures: Vec::new(), ..vm.adopted_by(me) }, EventKind::VmChanged, what)
 }
 
 /// This host owns the VM, and its guest does not run.
 fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
     // From now on the definition on this host counts.
-    let stopped = Vm { wanted: Wanted::Stopped, owner: None, pending: Pending::default(), ..vm.clone() };
-    let has_crashed = vm.halt == Some(Halt::Crashed) && !planted(Mutant::CrashCountsAsShutdown);
+    let stopped = Vm { wanted: Wanted::Stopped, pending: Pending::default(), ..vm.released() };
+    let has_crashed = vm.halt() == Some(Halt::Crashed) && !planted(Mutant::CrashCountsAsShutdown);
     match ended {
         _ if vm.wanted == Wanted::Stopped => record(stopped, EventKind::VmChanged, "has stopped"),
-        _ if !vm.has_started && vm.is_held_back() => record_silently(Vm { owner: None, ..vm.clone() }),
-        _ if !vm.has_started => Some(Action::Start),
+        _ if !vm.has_started() && vm.is_held_back() => record_silently(vm.released()),
+        _ if !vm.has_started() => Some(Action::Start),
         Ended::OnPurpose if !has_crashed && !planted(Mutant::RestartAfterShutdown) => {
             record(stopped, EventKind::VmChanged, "was shut down, and stays off until it is started")
         }
@@ -333,8 +339,7 @@ fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
     }
 }
 
-/// The hosts on which the VM may run: its owner, and the target of a migration.
 fn holders_of(vm: &Vm) -> Vec<&Holder> {
     let target = vm.target.iter().filter(|_| !planted(Mutant::IgnoreMigration));
-    vm.owner.iter().chain(target).collect()
+    vm.owner().into_iter().chain(target).collect()
 }

@@ -24,7 +24,8 @@ pub(crate) fn forget(name: &str) {
 
 /// The last state of the VM's guest, if it has ended on this host and the record lacks that end. `mounts` has one of `volume`.
 pub(crate) fn unrecorded(name: &str, vm: &Vm, volume: &MountStatus, mounts: &[MountStatus]) -> Option<Live> {
-    let owner = vm.owner.as_ref().filter(|owner| owner.host == volume.host && vm.target.is_none() && !vm.is_at_rest)?;
+    let owner =
+        vm.owner().filter(|owner| owner.host == volume.host && vm.target.is_none() && !vm.evidence.is_at_rest)?;
     let note = std::fs::read_to_string(file_of(name)).ok()?;
     let (guest, xml) = note.split_once('\n')?;
     let guest: Guest = serde_json::from_str(guest).ok()?;
@@ -43,13 +44,13 @@ pub(crate) async fn account(
     volume: &MountStatus,
     mounts: &[MountStatus],
 ) -> Result<Option<Vm>, ErrorKind> {
-    let Some((last, owner)) = unrecorded(name, vm, volume, mounts).zip(vm.owner.as_ref()) else { return Ok(None) };
+    let Some((last, owner)) = unrecorded(name, vm, volume, mounts).zip(vm.owner()) else { return Ok(None) };
     let ending = libvirt::ending_of(name);
     let mut next = whereabouts::ended(vm, &last, ending);
     // No agent accounts for the locks of a start that fails.
-    if ending == Ending::Abrupt && vm.has_started && next.doubt.is_none() {
+    if ending == Ending::Abrupt && vm.has_started() && next.evidence.doubt.is_none() {
         let writers = Writers { client, mount_point: &volume.mount_point };
-        next.doubt = writers.unknown_image(&next, owner.session).await?.map(whereabouts::doubt_about);
+        next.evidence.doubt = writers.unknown_image(&next, owner.session).await?.map(whereabouts::doubt_about);
     }
     Ok(Some(next))
 }
@@ -66,7 +67,7 @@ pub async fn hand_back(
 ) -> Result<(), ErrorKind> {
     let me = Holder { host: mount.host.clone(), session: mount.session };
     let change = async |record: &mut Option<Vm>| {
-        let Some(vm) = record.as_mut().filter(|vm| vm.owner.as_ref() == Some(&me) && vm.target.is_none()) else {
+        let Some(vm) = record.as_mut().filter(|vm| vm.owner() == Some(&me) && vm.target.is_none()) else {
             return Ok::<_, ErrorKind>(None);
         };
         let ended = account(client, (name, vm), mount, mounts).await?;

@@ -60,7 +60,7 @@ fn backing_in(header: &[u8]) -> Option<Backing<'_>> {
 
 /// Whether no guest has the VM's disks, and the record may lack some of their backing files. `qemu-img rebase` can change any qcow2 chain.
 pub(crate) fn is_due(vm: &Vm) -> bool {
-    (vm.owner.is_none() || vm.is_at_rest)
+    (vm.owner().is_none() || vm.evidence.is_at_rest)
         && vm
             .layout
             .iter()

@@ -190,7 +190,7 @@ async fn arrive(
         }
         let writers = Writers { client, mount_point: &mount.mount_point };
         let loss = writers.doubt(vm, &lives).await.doing("read the locks of its disks")?;
-        vm.doubt = vm.doubt.take().or(loss);
+        vm.evidence.doubt = vm.evidence.doubt.take().or(loss);
         let has_them = |earlier: Definition| earlier.place(mounts).is_ok_and(|placed| placed.disks == disks);
         let is_of_snapshot = disks != vm.disks && crate::libvirt::snapshot_definitions(name).any(has_them);
         let tpm_state = definition.footprint(mount, mounts).tpm_state;

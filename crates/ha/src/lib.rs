@@ -4,11 +4,11 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `record`, `store` | the records of VMs and hosts, and how their volume keeps them |
+//! | `record`, `phase`, `store` | the records of VMs and hosts, and how their volume keeps them |
 //! | `decision`, `admission`, `standbys` | pure: what an agent does next, which starts the hook admits, which host is first in line |
 //! | `definition`, `libvirt` | a domain's XML, and calls of `virsh` |
 //! | `placement`, `memory` | which host takes which VM when several need memory at once |
-//! | `needs`, `checks`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
+//! | `needs`, `checks`, `readiness`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
 //! | `whereabouts`, `writers`, `endings` | which files have a VM's latest writes, and the evidence for that |
 //! | `layout`, `drives`, `xml`, `pending` | the description of disks by which standbys follow a guest |
 //! | `headers` | the backing files of a VM that does not run |
@@ -18,7 +18,7 @@
 //! | `linger` | how long a node outlasts guests when all machines are powered off |
 //! | `remount` | replacing a mount that is fenced or dead |
 //! | `hook` | libvirt's hook |
-//! | `agent`, `volume`, `resources` | `weft ha run` |
+//! | `agent`, `volume`, `resources` | `weft ha run`: gathers facts, and carries out what `decision` plans |
 //! | `overview` | the state of a VM for lists and health |
 
 pub mod admission;
@@ -46,8 +46,10 @@ mod network;
 pub mod overview;
 pub mod paths;
 pub mod pending;
+pub mod phase;
 mod pinning;
 pub mod placement;
+mod readiness;
 pub mod record;
 mod remount;
 mod resources;

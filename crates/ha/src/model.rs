@@ -77,14 +77,15 @@ impl World {
             guest_session: SessionId(number),
             watch: Watch::default(),
         };
-        let hosts = (0..3).map(|number| format!("hv{number}")).collect();
+        let mut vm = Vm { wanted: Wanted::Running, ..Vm::new(vec!["disk".into()]) };
+        vm.settings.hosts = (0..3).map(|number| format!("hv{number}")).collect();
         let mut world = Self {
             seconds: 1000,
             machines: (0..3).map(machine).collect(),
             sessions: (0..3).map(|number| (SessionId(number), (1000, None))).collect(),
             last_session: 2,
             has_leader: true,
-            vm: Vm { wanted: Wanted::Running, hosts, ..Vm::new(vec!["disk".into()]) },
+            vm,
             starts: 0,
             evictions: 0,
             spared_at_seconds: 0,
@@ -179,7 +180,7 @@ impl World {
             .iter()
             .position(|host| *host == me.host)
             .map(|turn| turn as u32);
-        let is_lost = vm.owner.as_ref().is_some_and(|owner| lives.get(owner.session).is_none()) && vm.doubt.is_none();
+        let is_lost = vm.owner().is_some_and(|owner| lives.get(owner.session).is_none()) && vm.evidence.doubt.is_none();
         match self.machines[at].watch.decide(&View {
             now,
             me: &me,
@@ -281,7 +282,7 @@ fn a_short_cut_and_an_outage_of_all_storage_restart_nothing() -> Checked {
 
 fn a_silent_host_is_spared_and_a_fenced_one_restarts_its_own_guest() -> Checked {
     let mut world = World::new()?;
-    (world.vm.grace_seconds, world.machines[0].is_cut) = (300, true);
+    (world.vm.settings.grace_seconds, world.machines[0].is_cut) = (300, true);
     world.run(SESSION_SILENT_AFTER.as_secs())?;
     for _ in 0..60 {
         world.run(1)?;
@@ -319,7 +320,7 @@ fn a_migration_ends_with_one_guest_whichever_host_dies() -> Checked {
             "one guest runs after a broken migration",
         )?;
         must(
-            world.vm.target.is_none() && world.vm.owner == Some(world.holder(world.running()[0])),
+            world.vm.target.is_none() && world.vm.owner() == Some(&world.holder(world.running()[0])),
             "the record names it",
         )?;
     }
@@ -352,25 +353,26 @@ fn a_shutdown_stays_and_a_crash_does_not() -> Checked {
     world.run(5)?;
     world.vm.wanted = Wanted::Stopped;
     world.run(5)?;
-    must(world.running().is_empty() && world.vm.owner.is_none(), "it is stopped on request")
+    must(world.running().is_empty() && world.vm.owner().is_none(), "it is stopped on request")
 }
 
 fn a_paused_guest_is_resumed_and_a_panicked_one_restarted() -> Checked {
     let mut world = World::new()?;
     (world.halt, world.has_space) = (Some(Halt::IoError), false);
     world.run(100)?;
-    must(world.vm.halt == Some(Halt::IoError), "the pause is recorded")?;
+    must(world.vm.halt() == Some(Halt::IoError), "the pause is recorded")?;
     world.has_space = true;
     world.run(25)?;
-    must((world.halt, world.vm.halt, world.starts) == (None, None, 1), "the same guest goes on")?;
+    must((world.halt, world.vm.halt(), world.starts) == (None, None, 1), "the same guest goes on")?;
     world.halt = Some(Halt::Crashed);
     world.run(30)?;
-    must(world.running() == [1] && world.vm.halt.is_none(), "a guest that has panicked is started again")
+    must(world.running() == [1] && world.vm.halt().is_none(), "a guest that has panicked is started again")
 }
 
 fn only_its_last_host_reverts_a_vm_or_changes_its_tpm() -> Checked {
     let mut world = World::new()?;
-    (world.vm.owner, world.vm.footprint.tpm_state) = (None, Some("tpm".into()));
+    world.vm = world.vm.released();
+    world.vm.footprint.tpm_state = Some("tpm".into());
     let admits = |offer| {
         [0, 1].map(|at| admit("vm", &world.vm, (&world.holder(at), offer), &world.lives(), Arrival::Start).is_ok())
     };
@@ -387,7 +389,7 @@ fn a_vm_whose_guest_has_left_its_disk_stays_down() -> Checked {
     world.run(100)?;
     world.machines[0].is_cut = false;
     world.run(100)?;
-    must(world.starts == 1 && world.vm.doubt.is_some(), "no host starts it, and the record says why")
+    must(world.starts == 1 && world.vm.evidence.doubt.is_some(), "no host starts it, and the record says why")
 }
 
 fn a_guest_that_is_shut_down_with_its_host_runs_again() -> Checked {
@@ -408,19 +410,6 @@ fn a_host_that_has_just_booted_waits_a_grace_time_for_those_that_were_shut_down_
     must(world.running().is_empty(), "it takes the VM at once")?;
     world.run(8)?;
     must(world.running() == [1], "it waits for ever")
-}
-
-#[test]
-fn the_metadata_group_can_tell_from_a_record_who_may_write_to_the_disks() {
-    let mut world = World::new().unwrap();
-    let [owner, standby] = [0, 1].map(|at| world.holder(at).session);
-    let is_closed = |vm: &Vm| {
-        [owner, standby].map(|session| weft_proto::pins::is_closed_to(&serde_json::to_vec(vm).unwrap(), session))
-    };
-    world.vm.disks.push(format!(r#""target":null,"session":{}}}"#, standby.0));
-    assert_eq!(is_closed(&world.vm), [false, true]);
-    world.vm.target = Some(world.holder(1));
-    assert_eq!(is_closed(&world.vm), [false, false]);
 }
 
 fn three_failures_end_the_attempts() -> Checked {
@@ -496,6 +485,9 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
                 crate::pending::tests::a_restart_has_each_change_whether_the_guest_or_its_definition_got_it
             }
             Mutant::FollowOutOfVolume => crate::drives::tests::a_description_from_the_volume_names_nothing_of_the_host,
+            Mutant::DecideBeforeEnd => decision::plan::tests::nothing_is_decided_before_an_end_is_recorded,
+            Mutant::ChangeDisksAfterLoss => decision::plan::tests::a_loss_is_recorded_before_any_disk_changes,
+            Mutant::GuardUnderNewSession => decision::plan::tests::a_guest_of_a_former_session_is_left_to_the_guard,
             Mutant::ClaimUnaccounted => a_vm_whose_guest_has_left_its_disk_stays_down,
             Mutant::StayOffAfterLeave => a_guest_that_is_shut_down_with_its_host_runs_again,
             Mutant::LeaveBeforeOthers => {

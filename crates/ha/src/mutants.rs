@@ -63,6 +63,12 @@ weft_types::planted_bugs! {
     AttachDetachedDisk,
     /// A standby takes a path from the volume that leads out of it.
     FollowOutOfVolume,
+    /// An agent decides about a guest that has ended before the record has its last disks.
+    DecideBeforeEnd,
+    /// A definition or a record gets other disks although the locks of the lost guest raise a doubt.
+    ChangeDisksAfterLoss,
+    /// A guest of a fenced session is handed to the guard under the session that has replaced it.
+    GuardUnderNewSession,
     /// A guest that was shut down with its host counts as stopped by its administrator.
     StayOffAfterLeave,
     /// A node ends at its `poweroff`, although the hosts of running guests may get theirs a moment later.

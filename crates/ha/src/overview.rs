@@ -1,5 +1,6 @@
 //! The state of each protected VM, as `weft ha list`, health and the monitor show it. Pure.
 
+use crate::phase::{Condition, Phase};
 use crate::placement::{self, Planned};
 use crate::record::{Halt, Lives, Priority, Unprotected, Vm, Wanted};
 use crate::standbys;
@@ -104,24 +105,23 @@ fn shown(text: &str) -> String {
 }
 
 fn state_of(name: &str, vm: &Vm, records: &Records, lives: &Lives) -> State {
-    let owner = vm.owner.as_ref().filter(|owner| lives.is_alive(owner.session));
+    let owner = vm.owner().filter(|owner| lives.is_alive(owner.session));
     let sees_it = |host: &str| {
         let is_blind =
             |host: &crate::record::Host| host.vms.get(name) == Some(&Some(crate::record::Obstacle::NoLibvirt));
         records.hosts.get(host).is_some_and(|host| lives.is_alive(host.agent) && !is_blind(host))
     };
-    match (vm.wanted, owner) {
-        (_, Some(owner)) if !sees_it(&owner.host) => State::Unknown,
-        (Wanted::Stopped, Some(_)) => State::Stopping,
-        (Wanted::Stopped, None) => State::Stopped,
-        (Wanted::Running, Some(_)) if vm.halt == Some(Halt::IoError) => State::Paused,
-        (Wanted::Running, Some(_)) if vm.halt == Some(Halt::Crashed) => State::Crashed,
-        (Wanted::Running, Some(_)) if vm.is_stalled => State::Paused,
-        (Wanted::Running, Some(_)) if vm.target.is_some() => State::Migrating,
-        (Wanted::Running, Some(_)) if vm.has_started => State::Running,
-        (Wanted::Running, Some(_)) => State::Starting,
-        (Wanted::Running, None) if vm.is_given_up() => State::Failed,
-        (Wanted::Running, None) => State::Down,
+    match (owner, vm.wanted, &vm.phase) {
+        (Some(owner), ..) if !sees_it(&owner.host) => State::Unknown,
+        (Some(_), Wanted::Stopped, _) => State::Stopping,
+        (Some(_), _, Phase::Started(_, Condition::Halted(Halt::IoError) | Condition::Stalled)) => State::Paused,
+        (Some(_), _, Phase::Started(_, Condition::Halted(Halt::Crashed))) => State::Crashed,
+        (Some(_), ..) if vm.target.is_some() => State::Migrating,
+        (Some(_), _, Phase::Started(_, Condition::Working)) => State::Running,
+        (Some(_), ..) => State::Starting,
+        (None, Wanted::Stopped, _) => State::Stopped,
+        (None, ..) if vm.is_given_up() => State::Failed,
+        (None, ..) => State::Down,
     }
 }
 
@@ -179,17 +179,17 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
         VmState {
             held_back: vm.objection(name).as_deref().map(shown),
             unmovable: unmovable.map(shown),
-            is_stalled: state == State::Paused && vm.halt.is_none(),
+            is_stalled: state == State::Paused && vm.halt().is_none(),
             changed_last_on: changed_last.filter(|_| !drift.is_empty()).map(|(_, host)| shown(host)),
             shutdown_seconds: vm.shutdown_time().as_secs(),
             unfollowed: vm.pending.unfollowed.as_deref().filter(|_| runs_on.is_some()).map(shown),
-            side_files: vm.side_files.iter().map(|file| shown(file)).collect(),
+            side_files: vm.evidence.side_files.iter().map(|file| shown(file)).collect(),
             name: shown(name),
             volume: volume.to_owned(),
             state,
-            host: vm.owner.as_ref().filter(|_| state != State::Stopped).map(|owner| shown(&owner.host)),
+            host: vm.owner().filter(|_| state != State::Stopped).map(|owner| shown(&owner.host)),
             standbys: line.hosts.iter().map(|(host, _)| shown(host)).collect(),
-            priority: vm.priority,
+            priority: vm.settings.priority,
             apart: partners().map(|(other, _)| shown(other)).collect(),
             together_with: partners().filter(|(_, other)| is_beside(other)).map(|(other, _)| shown(other)).collect(),
             drift,
@@ -200,7 +200,7 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
                 .filter(is_other)
                 .filter_map(obstacle)
                 .collect(),
-            allowed_hosts: vm.hosts.iter().map(|host| shown(host)).collect(),
+            allowed_hosts: vm.settings.hosts.iter().map(|host| shown(host)).collect(),
             grace_seconds: vm.grace().as_secs(),
             disks: vm.disks.iter().map(|disk| shown(disk)).collect(),
             uncovered: vm.uncovered.as_deref().map(shown),

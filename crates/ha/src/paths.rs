@@ -2,6 +2,7 @@
 //!
 //! Guarantees: it asks for no file's size, so it neither waits for a silent host nor evicts one.
 
+use crate::phase::Phase;
 use crate::record::Vm;
 use crate::store::{self, Ask, Record as _, query};
 use std::collections::BTreeMap;
@@ -88,7 +89,8 @@ pub async fn pin(
 ) -> Result<Option<Pinned>, ErrorKind> {
     let (ask, volume, mut inodes) = (store::asking(client), client.volume().id, BTreeMap::new());
     // Among them is the target of a block job, which may be the only file with the guest's latest writes.
-    let side_files = vm.side_files.iter().filter(|_| vm.copying.is_some() || vm.doubt.is_some());
+    let side_files =
+        vm.evidence.side_files.iter().filter(|_| vm.evidence.copying.is_some() || vm.evidence.doubt.is_some());
     let images =
         vm.disks.iter().chain(side_files).map(Path::new).chain(vm.footprint.bases.iter().map(PathBuf::as_path));
     let others = vm.footprint.files.iter().map(|(path, kind)| (path.as_path(), *kind));
@@ -101,7 +103,7 @@ pub async fn pin(
     }
     let record = walk(&ask, volume, None, &Path::new(HA_DIRECTORY).join(format!("{}{name}", Vm::PREFIX))).await?;
     let Some(&record) = record.inodes.last().filter(|_| record.end == End::Found) else { return Ok(None) };
-    let running = vm.owner.as_ref().filter(|_| vm.has_started).map(|owner| owner.session);
+    let running = if let Phase::Started(owner, _) = &vm.phase { Some(owner.session) } else { None };
     let now = (record, Pins { vm: name.to_owned(), running, inodes });
     if before.as_ref() == Some(&now) {
         return Ok(before);

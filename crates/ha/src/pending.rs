@@ -51,7 +51,7 @@ pub(crate) fn is_due(vm: &Vm, lives: &Lives) -> bool {
     (!added.is_empty() || !removed.is_empty() || unfollowed.is_some())
         && vm.wanted == Wanted::Running
         && !vm.is_held_back()
-        && vm.owner.iter().chain(&vm.target).all(|holder| lives.get(holder.session).is_none())
+        && vm.holders().all(|holder| lives.get(holder.session).is_none())
 }
 
 /// The record for the next start, and a device whose change it lacks. The files of the devices in `missing` are gone.
@@ -59,7 +59,7 @@ pub(crate) fn applied(vm: &Vm, missing: &[String]) -> (Vm, Option<String>) {
     let (pending, mut layout) = (&vm.pending, vm.layout.clone().unwrap_or_default());
     layout.0.retain(|drive| !pending.removed.contains(&drive.device));
     layout.0.extend(pending.added.iter().filter(|drive| !missing.contains(&drive.device)).cloned());
-    let mut next = Vm { pending: Pending::default(), is_at_rest: true, ..vm.clone() };
+    let mut next = Vm { pending: Pending::default(), ..vm.clone() }.at_rest();
     if vm.layout.is_some() && !layout.0.is_empty() {
         next = next.with_layout(layout);
     }

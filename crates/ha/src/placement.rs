@@ -30,18 +30,18 @@ pub struct Line {
 #[must_use]
 pub fn in_order(vms: &BTreeMap<String, Vm>) -> Vec<(&String, &Vm)> {
     let mut all: Vec<_> = vms.iter().collect();
-    all.sort_by_key(|(_, vm)| (vm.priority, Reverse(vm.footprint.memory.values().max())));
+    all.sort_by_key(|(_, vm)| (vm.settings.priority, Reverse(vm.footprint.memory.values().max())));
     all
 }
 
 pub fn partners<'r>(name: &'r str, vms: &'r BTreeMap<String, Vm>) -> impl Iterator<Item = (&'r String, &'r Vm)> {
-    let own = vms.get(name).map_or(&[][..], |vm| &vm.apart);
-    vms.iter().filter(move |(other, vm)| own.contains(other) || vm.apart.iter().any(|it| it == name))
+    let own = vms.get(name).map_or(&[][..], |vm| &vm.settings.apart);
+    vms.iter().filter(move |(other, vm)| own.contains(other) || vm.settings.apart.iter().any(|it| it == name))
 }
 
 #[must_use]
 pub fn runs_on<'v>(vm: &'v Vm, lives: &Lives) -> Option<&'v str> {
-    vm.owner.as_ref().filter(|owner| lives.is_alive(owner.session)).map(|owner| owner.host.as_str())
+    vm.owner().filter(|owner| lives.is_alive(owner.session)).map(|owner| owner.host.as_str())
 }
 
 /// By VM.
@@ -82,13 +82,12 @@ pub fn lines(records: &Records, lives: &Lives, planned: &mut Planned) -> BTreeMa
 #[must_use]
 pub fn has_to_yield(vm: &Vm, records: &Records, lives: &Lives, lines: &BTreeMap<String, Line>) -> bool {
     let is_coming = |name: &String, other: &Vm| match runs_on(other, lives) {
-        Some(_) => !other.has_started,
+        Some(_) => !other.has_started(),
         None => !other.is_given_up() && lines.get(name).is_some_and(|line| !line.hosts.is_empty()),
     };
-    records
-        .vms
-        .iter()
-        .any(|(name, other)| other.priority < vm.priority && other.wanted == Wanted::Running && is_coming(name, other))
+    records.vms.iter().any(|(name, other)| {
+        other.settings.priority < vm.settings.priority && other.wanted == Wanted::Running && is_coming(name, other)
+    })
 }
 
 #[cfg(test)]
@@ -111,7 +110,7 @@ pub(crate) mod tests {
             records
                 .hosts
                 .insert(format!("hv{number}"), Host { agent: SessionId(number), vms, free_memory, ..Host::default() });
-            vm.hosts.push(format!("hv{number}"));
+            vm.settings.hosts.push(format!("hv{number}"));
         }
         records.vms = VMS
             .map(|name| (name.to_owned(), vm.claimed_by(&Holder { host: "hv1".into(), session: SessionId(1) })))
@@ -135,7 +134,7 @@ pub(crate) mod tests {
 
     pub fn memory_goes_by_priority_as_it_was_shown() -> Result<(), String> {
         let mut records = site(6000);
-        records.vms.entry("c".into()).and_modify(|vm| vm.priority = Priority::High);
+        records.vms.entry("c".into()).and_modify(|vm| vm.settings.priority = Priority::High);
         must(firsts(&records, &[1, 2, 3]) == ["hv3+0", "", "hv2+0"], "one VM has no standby")?;
         must(firsts(&records, &[2, 3]) == firsts(&records, &[1, 2, 3]), "the failover is as it was shown")?;
         let yields = |name: &str, hosts: &[u64]| {
@@ -151,7 +150,7 @@ pub(crate) mod tests {
 
     pub fn partners_share_a_host_only_as_a_last_resort() -> Result<(), String> {
         let mut records = site(60_000);
-        records.vms.entry("a".into()).and_modify(|vm| vm.apart.push("b".into()));
+        records.vms.entry("a".into()).and_modify(|vm| vm.settings.apart.push("b".into()));
         must(firsts(&records, &[2, 3]) == ["hv2+0", "hv3+0", "hv2+0"], "they are spread")?;
         must(firsts(&records, &[2]) == ["hv2+0", "hv2+24", "hv2+0"], "the only host waits for another")
     }

@@ -4,6 +4,7 @@ use crate::edits::Edits;
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
 use crate::pending::Pending;
+use crate::phase::{Condition, Phase};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,6 +13,8 @@ use weft_command::process::ProcessName;
 use weft_proto::control::SessionLife;
 use weft_proto::pins::PinKind;
 use weft_types::{RequestNumber, SessionId};
+
+pub use weft_proto::pins::Holder;
 
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 /// A session's lease lasts 10 s, and its guests have to be off the network before the grace time ends.
@@ -26,13 +29,6 @@ pub const MOST_VMS: usize = 400;
 pub const MOST_NAME_BYTES: usize = 100;
 pub const MOST_FAILURES: usize = 3;
 const MOST_SIDE_FILES: usize = 16;
-
-/// A host, and the mount session through which it uses a VM's disks.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Holder {
-    pub host: String,
-    pub session: SessionId,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
@@ -86,77 +82,85 @@ pub struct Footprint {
 /// The write locks of a guest's QEMU that the record accounts for: none of them is for a pivot that it does not show.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KnownLocks {
-    /// No field may be named `session` and come last, because the metadata group would take that for a holder (ON-DISK.md).
+    /// Not last, because below feature level 31 the metadata group would take it for a holder (ON-DISK.md).
     pub session: SessionId,
     /// The request of that session which took the last of them.
     pub up_to: Option<RequestNumber>,
 }
 
+/// What the administrator has chosen with `weft ha add`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Vm {
-    pub wanted: Wanted,
-    /// The hosts that may start it, the preferred one first. Empty allows all.
+pub struct Settings {
+    /// The hosts that may start the VM, the preferred one first. Empty allows all.
     pub hosts: Vec<String>,
     pub grace_seconds: u64,
-    /// The paths of its writable disks within the volume, sorted.
-    pub disks: Vec<String>,
-    pub owner: Option<Holder>,
-    /// The destination of a migration that is under way.
-    pub target: Option<Holder>,
-    /// Whether the owner's guest has been seen to run.
-    pub has_started: bool,
-    /// Makes the record of one start differ from that of the next.
-    pub starts: u64,
-    /// Since the guest last ran for a minute.
-    pub failures: Vec<Failure>,
-    /// The backing files of its disks that are outside the volume, as of its last run.
-    #[serde(default)]
-    pub local_bases: Vec<PathBuf>,
-    /// What was attached to the running guest that the fence does not cover.
-    #[serde(default)]
-    pub uncovered: Option<String>,
     #[serde(default)]
     pub priority: Priority,
     /// The VMs that are to run on other hosts. It holds for both, whichever record has it.
     #[serde(default)]
     pub apart: Vec<String>,
     #[serde(default)]
-    pub footprint: Footprint,
-    #[serde(default)]
-    pub halt: Option<Halt>,
+    pub shutdown_seconds: Option<u64>,
+}
+
+/// What tells whether the recorded disks have the guest's latest writes (design 14.5).
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
+#[serde(default)]
+pub struct Evidence {
+    /// A disk of the running guest whose block job ends with a pivot.
+    pub copying: Option<String>,
+    /// No QEMU has run since the disks were last known to be right.
+    pub is_at_rest: bool,
+    /// Why the disks may lack writes.
+    pub doubt: Option<String>,
+    /// The last files beside the disks that its QEMU has written to: former disks, and the targets of block jobs.
+    pub side_files: Vec<String>,
+    /// `None` also under an agent of an earlier release.
+    pub known_locks: Option<KnownLocks>,
+}
+
+/// The JSON is one flat object, which agents of the last release read and write too.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Vm {
+    pub wanted: Wanted,
+    #[serde(flatten)]
+    pub settings: Settings,
+
+    #[serde(flatten)]
+    pub phase: Phase,
+    /// The destination of a migration that is under way.
+    pub target: Option<Holder>,
+    /// Makes the record of one start differ from that of the next.
+    pub starts: u64,
+    /// Since the guest last ran for a minute.
+    pub failures: Vec<Failure>,
+
     /// Where it ran or was added last. That host's definition counts while the VM is stopped.
     #[serde(default)]
     pub last_host: Option<String>,
     #[serde(default)]
     pub uuid: Option<String>,
-    /// Its `disks` in full. An earlier release drops this, and all that follows, when it changes the record.
-    #[serde(default)]
-    pub layout: Option<Layout>,
-    /// A disk of the running guest whose block job ends with a pivot.
-    #[serde(default)]
-    pub copying: Option<String>,
-    /// No QEMU has run since `disks` were last known to be right.
-    #[serde(default)]
-    pub is_at_rest: bool,
-    /// Why `disks` may lack writes.
-    #[serde(default)]
-    pub doubt: Option<String>,
     /// Its name on its last host.
     #[serde(default)]
     pub renamed_to: Option<String>,
-    /// Its QEMU has stopped the guest, and libvirt knows no reason.
+
+    /// The paths of its writable disks within the volume, sorted.
+    pub disks: Vec<String>,
+    /// Its `disks` in full. `None` in a record of an earlier release.
     #[serde(default)]
-    pub is_stalled: bool,
+    pub layout: Option<Layout>,
+    /// The backing files of its disks that are outside the volume, as of its last run.
     #[serde(default)]
-    pub shutdown_seconds: Option<u64>,
+    pub local_bases: Vec<PathBuf>,
+    #[serde(default)]
+    pub footprint: Footprint,
+    /// What was attached to the running guest that the fence does not cover.
+    #[serde(default)]
+    pub uncovered: Option<String>,
     #[serde(default)]
     pub pending: Pending,
-    /// The last files beside `disks` that its QEMU has written to: former disks, and the targets of block jobs.
-    #[serde(default)]
-    pub side_files: Vec<String>,
-    /// `None` also under an agent of an earlier release.
-    #[serde(default)]
-    pub known_locks: Option<KnownLocks>,
+    #[serde(flatten)]
+    pub evidence: Evidence,
 }
 
 impl Vm {
@@ -164,33 +168,70 @@ impl Vm {
     pub fn new(disks: Vec<String>) -> Self {
         Self {
             wanted: Wanted::Stopped,
-            hosts: Vec::new(),
-            grace_seconds: DEFAULT_GRACE.as_secs(),
-            disks,
-            owner: None,
+            settings: Settings {
+                hosts: Vec::new(),
+                grace_seconds: DEFAULT_GRACE.as_secs(),
+                priority: Priority::Normal,
+                apart: Vec::new(),
+                shutdown_seconds: None,
+            },
+            phase: Phase::Unowned { has_run: false },
             target: None,
-            has_started: false,
             starts: 0,
             failures: Vec::new(),
-            local_bases: Vec::new(),
-            uncovered: None,
-            priority: Priority::Normal,
-            apart: Vec::new(),
-            footprint: Footprint::default(),
-            halt: None,
             last_host: None,
             uuid: None,
-            layout: None,
-            copying: None,
-            is_at_rest: false,
-            doubt: None,
             renamed_to: None,
-            is_stalled: false,
-            shutdown_seconds: None,
+            disks,
+            layout: None,
+            local_bases: Vec::new(),
+            footprint: Footprint::default(),
+            uncovered: None,
             pending: Pending::default(),
-            side_files: Vec::new(),
-            known_locks: None,
+            evidence: Evidence::default(),
         }
+    }
+
+    #[must_use]
+    pub const fn owner(&self) -> Option<&Holder> {
+        match &self.phase {
+            Phase::Unowned { .. } => None,
+            Phase::Starting(owner) | Phase::Started(owner, _) => Some(owner),
+        }
+    }
+
+    /// The hosts on which the VM may run: its owner, and the destination of a migration.
+    pub fn holders(&self) -> impl Iterator<Item = &Holder> {
+        self.owner().into_iter().chain(&self.target)
+    }
+
+    /// Whether the guest of its owner, or else of its last owner, has been seen to run.
+    #[must_use]
+    pub const fn has_started(&self) -> bool {
+        matches!(self.phase, Phase::Started(..) | Phase::Unowned { has_run: true })
+    }
+
+    /// Whether it has no owner, and this was its last host.
+    pub(crate) fn was_left_on(&self, host: &str) -> bool {
+        self.owner().is_none() && self.last_host.as_deref() == Some(host)
+    }
+
+    #[must_use]
+    pub const fn halt(&self) -> Option<Halt> {
+        if let Phase::Started(_, Condition::Halted(halt)) = self.phase { Some(halt) } else { None }
+    }
+
+    #[must_use]
+    pub(crate) fn with_doubt(mut self, doubt: Option<String>) -> Self {
+        self.evidence.doubt = doubt;
+        self
+    }
+
+    /// The record when no QEMU has run since its disks were last known to be right.
+    #[must_use]
+    pub(crate) fn at_rest(mut self) -> Self {
+        self.evidence.is_at_rest = true;
+        self
     }
 
     #[must_use]
@@ -203,23 +244,23 @@ impl Vm {
 
     pub(crate) fn note_side_files<'f>(&mut self, files: impl Iterator<Item = &'f String>) {
         for file in files.filter(|file| !self.disks.contains(file)) {
-            if !self.side_files.contains(file) {
-                self.side_files.push(file.clone());
+            if !self.evidence.side_files.contains(file) {
+                self.evidence.side_files.push(file.clone());
             }
         }
-        self.side_files.drain(..self.side_files.len().saturating_sub(MOST_SIDE_FILES));
+        self.evidence.side_files.drain(..self.evidence.side_files.len().saturating_sub(MOST_SIDE_FILES));
     }
 
     #[must_use]
     pub fn shutdown_time(&self) -> Duration {
-        let time = self.shutdown_seconds.map_or(DEFAULT_SHUTDOWN_TIME, Duration::from_secs);
+        let time = self.settings.shutdown_seconds.map_or(DEFAULT_SHUTDOWN_TIME, Duration::from_secs);
         time.clamp(LEAST_SHUTDOWN_TIME, MOST_SHUTDOWN_TIME)
     }
 
     /// No host starts it before a person has run `weft ha add`.
     #[must_use]
     pub fn is_held_back(&self) -> bool {
-        (self.doubt.is_some() || self.renamed_to.is_some()) && !planted(Mutant::StartDespiteDoubt)
+        (self.evidence.doubt.is_some() || self.renamed_to.is_some()) && !planted(Mutant::StartDespiteDoubt)
     }
 
     /// Why it is held back, and what to do.
@@ -227,7 +268,7 @@ impl Vm {
     pub fn objection(&self, name: &str) -> Option<String> {
         let word = |name: &str| weft_command::shell_word(name.as_bytes());
         let (name, host) = (word(name), self.last_host.as_deref().unwrap_or("its last host"));
-        match (&self.doubt, &self.renamed_to) {
+        match (&self.evidence.doubt, &self.renamed_to) {
             _ if !self.is_held_back() => None,
             (Some(doubt), _) => Some(format!(
                 "{doubt}: run `weft ha add {name} --sync` on a host that defines it with its latest disks, all in one volume, or run `weft ha remove {name}`"
@@ -240,7 +281,7 @@ impl Vm {
 
     #[must_use]
     pub fn grace(&self) -> Duration {
-        Duration::from_secs(self.grace_seconds).clamp(LEAST_GRACE, MOST_GRACE)
+        Duration::from_secs(self.settings.grace_seconds).clamp(LEAST_GRACE, MOST_GRACE)
     }
 
     #[must_use]
@@ -251,15 +292,28 @@ impl Vm {
     /// The record for a start on this host.
     #[must_use]
     pub fn claimed_by(&self, holder: &Holder) -> Self {
-        let (owner, starts) = (Some(holder.clone()), self.starts.wrapping_add(1));
-        let fresh = Self { has_started: false, halt: None, is_stalled: false, is_at_rest: false, ..self.clone() };
-        Self { wanted: Wanted::Running, owner, target: None, starts, ..fresh }
+        let (phase, starts) = (Phase::Starting(holder.clone()), self.starts.wrapping_add(1));
+        let mut next = Self { wanted: Wanted::Running, phase, target: None, starts, ..self.clone() };
+        next.evidence.is_at_rest = false;
+        next
+    }
+
+    /// The record for a guest that was found running on this host.
+    #[must_use]
+    pub fn adopted_by(&self, holder: &Holder) -> Self {
+        Self { phase: Phase::Started(holder.clone(), Condition::Working), ..self.claimed_by(holder) }
+    }
+
+    /// The record after its owner has given it up.
+    #[must_use]
+    pub(crate) fn released(&self) -> Self {
+        Self { phase: Phase::Unowned { has_run: self.has_started() }, ..self.clone() }
     }
 
     /// The record after the owner's guest failed to start or has crashed.
     #[must_use]
     pub fn failed_on(&self, host: &str, why: &str) -> Self {
-        let mut next = Self { owner: None, ..self.clone() };
+        let mut next = self.released();
         next.failures.push(Failure { host: host.to_owned(), why: shortened(why) });
         next
     }
@@ -390,3 +444,6 @@ impl Lives {
         self.get(session).is_some_and(|life| !life.struck && life.silent_ms.is_none())
     }
 }
+
+#[cfg(test)]
+mod tests;

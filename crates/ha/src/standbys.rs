@@ -20,8 +20,8 @@ pub fn obstacle<'h>(name: &str, host: Option<&'h Host>, lives: &Lives) -> Option
 /// The hosts that may start the VM, whether or not they could.
 #[must_use]
 pub fn allowed<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>) -> Vec<&'a str> {
-    if !vm.hosts.is_empty() {
-        return vm.hosts.iter().map(String::as_str).collect();
+    if !vm.settings.hosts.is_empty() {
+        return vm.settings.hosts.iter().map(String::as_str).collect();
     }
     // By a hash, so that the VMs of a dead host are spread over the others.
     let mut all: Vec<&str> = hosts.keys().map(String::as_str).collect();

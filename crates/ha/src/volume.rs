@@ -1,38 +1,37 @@
-//! An agent's work in one volume: every second it builds the view of each protected VM, carries out what `decision` says, and publishes
+//! An agent's work in one volume: every second it gathers the facts of each protected VM, carries out what `decision` plans, and publishes
 //! which VMs this host could start. Must not know: why an action is right.
 
+mod facts;
 mod following;
 mod known_locks;
 mod readiness;
 mod second_site;
 
 use crate::checks::Checks;
-use crate::decision::{self, Action, Domain, Ended, View, Watch};
+use crate::decision::plan::{Planner, Scene, Step};
+use crate::decision::{self, Action, Domain};
 use crate::definition::Definition;
-use crate::guard::{self, Guest, Order};
+use crate::guard::Guest;
 use crate::headers::Completing;
 use crate::hook::Marks;
 use crate::libvirt::{self, ACTION_PATIENCE, State, States, Version};
 use crate::network::Network;
 use crate::pinning::Pinning;
-use crate::placement::{self, Line, Planned};
-use crate::record::{Footprint, Holder, Host, Lives, Memory, Obstacle, Unprotected, Vm, Wanted};
+use crate::placement::{self, Planned};
+use crate::readiness::Readiness;
+use crate::record::{Host, Lives, Memory, Obstacle, Unprotected, Vm};
 use crate::resources::Resources;
 use crate::store::{self, Records};
-use crate::whereabouts::Live;
-use crate::writers::Writers;
-use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, pending, standbys, whereabouts};
-use following::Following;
-use readiness::Readiness;
+use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use weft_client::{Client, boot_time};
+use weft_client::Client;
 use weft_command::mount_status::MountStatus;
 use weft_proto::control::ControlRequest;
 use weft_types::{ErrorKind, EventKind};
@@ -85,28 +84,13 @@ impl Shared {
     }
 }
 
-/// What one look knows of the host and the cluster.
-struct Scene<'a> {
-    mounts: &'a [MountStatus],
-    lives: &'a Lives,
-    lines: BTreeMap<String, Line>,
-    free_memory: Option<Memory>,
-    /// In this look. The lines do not know of them.
-    claimed: BTreeSet<String>,
-    is_leaving: bool,
-    /// Of definitions, in this look.
-    rewrites: u32,
-    /// The VMs whose definitions are rewritten in a later look.
-    postponed: BTreeSet<String>,
-}
-
 struct Follower {
     shared: Rc<Shared>,
     key: VolumeKey,
     host: String,
     client: Client,
     records: Records,
-    watches: BTreeMap<String, Watch>,
+    planners: BTreeMap<String, Planner>,
     definitions: BTreeMap<(String, Version), (Option<SystemTime>, Definition)>,
     /// The calls of libvirt that are under way, by VM.
     calls: BTreeMap<String, JoinHandle<()>>,
@@ -114,7 +98,10 @@ struct Follower {
     checks: Checks,
     pinning: Pinning,
     completing: Completing,
-    following: Following,
+    /// The VMs whose definitions were rewritten since this host's record was last stored.
+    rewritten: BTreeSet<String>,
+    /// By VM.
+    name_asked_at: BTreeMap<String, Instant>,
     /// By VM.
     asked_locks: BTreeMap<String, known_locks::Asked>,
     second_site: second_site::SecondSite,
@@ -133,21 +120,22 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
     };
     shared.sessions.borrow_mut().insert(key.clone(), client.clone());
     let reports = tokio::task::spawn_local(weft_client::report_program(client.clone()));
-    let (records, watches, definitions, calls, checks, pinning, following) = Default::default();
+    let (records, planners, definitions, calls, checks, pinning, rewritten) = Default::default();
     let mut follower = Follower {
         shared,
         key,
         host: mount.host.clone(),
         client,
         records,
-        watches,
+        planners,
         definitions,
         calls,
         has_acted: false,
         checks,
         pinning,
         completing: Completing::default(),
-        following,
+        rewritten,
+        name_asked_at: BTreeMap::new(),
         asked_locks: BTreeMap::new(),
         second_site: second_site::SecondSite::new(),
     };
@@ -198,43 +186,34 @@ impl Follower {
         let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::states().await };
         let lines = placement::lines(&self.records, &lives, &mut Planned::default());
         let free_memory = self.shared.resources.borrow_mut().free_memory();
-        let (is_leaving, (claimed, rewrites, postponed)) =
-            (std::path::Path::new(LEAVING_MARK).exists(), Default::default());
-        let mut scene = Scene { mounts, lives: &lives, lines, free_memory, claimed, is_leaving, rewrites, postponed };
+        let (host, vms) = (self.host.clone(), self.records.vms.clone());
+        let (is_leaving, claimed) = (std::path::Path::new(LEAVING_MARK).exists(), BTreeSet::new());
+        let mut scene =
+            Scene { host: &host, mounts, lives: &lives, lines, free_memory, is_leaving, claimed, rewrites: 0 };
         let mut report = Host { is_leaving, lacks_ssh_key: migration::lacks_ssh_key(), ..Host::default() };
-        for (name, vm) in placement::in_order(&self.records.vms.clone()) {
-            let readiness = match domains.as_ref().map(|all| all.get(name)) {
-                Ok(state) => self.look_at(name, vm, state.copied(), &mut scene).await?,
+        for (name, vm) in placement::in_order(&vms) {
+            let state = domains.as_ref().map(|all| all.get(name).copied());
+            let readiness = match state {
+                Ok(state) => self.look_at((name, vm), state, &mut scene).await?,
                 Err(_) => Obstacle::NoLibvirt.into(),
             };
-            let known = self.records.hosts.get(&self.host);
-            let postponed = known.filter(|_| scene.postponed.contains(name));
-            postponed.map_or(readiness, |known| Readiness::as_in(known, name)).add_to(&mut report, name);
+            readiness.add_to(&mut report, name);
             // They outlast a libvirt that does not answer.
+            let known = self.records.hosts.get(&self.host);
             report.edits.extend(known.and_then(|host| Some((name.clone(), host.edits.get(name)?.clone()))));
-            if let Ok(domains) = &domains {
-                self.describe(name, vm, domains.get(name).map(|state| state.domain), &mut report).await?;
+            if let Ok(Some(state)) = state {
+                self.describe(name, state.domain, &mut report).await;
             }
         }
         self.renew_checks_and_pins(&scene);
         report.unprotected = self.unprotected(domains.as_ref().ok(), mounts).await;
         self.publish(report, &scene).await?;
-        self.following.rewritten.clear();
+        self.rewritten.clear();
         domains.map(drop).map_err(ErrorKind::Io)
     }
 
-    /// Adds what other hosts need to know of this one's definition, and notices a new name.
-    async fn describe(
-        &mut self,
-        name: &str,
-        vm: &Vm,
-        domain: Option<Domain>,
-        report: &mut Host,
-    ) -> Result<(), ErrorKind> {
-        if let Some(next) = self.after_rename(name, vm, domain.is_some()).await {
-            self.carry_out(name, vm, Action::Record(Box::new(next), None)).await?;
-        }
-        let Some(domain) = domain else { return Ok(()) };
+    /// Adds what other hosts need to know of this one's definition.
+    async fn describe(&mut self, name: &str, domain: Domain, report: &mut Host) {
         if let Some(definition) = self.definition(name, Version::Persistent).await {
             report.edits.insert(name.to_owned(), self.edits(name, &definition));
             report.definitions.insert(name.to_owned(), definition.digest);
@@ -244,7 +223,6 @@ impl Follower {
         {
             report.unmovable.insert(name.to_owned(), why.to_owned());
         }
-        Ok(())
     }
 
     /// Before anything is decided about a guest that has ended, its record has the disks that it had last.
@@ -266,7 +244,8 @@ impl Follower {
     async fn after_unmount(&mut self, last_mounts: &[MountStatus]) {
         let client = self.client.clone();
         for _ in 0..LOOKS_AFTER_UNMOUNT {
-            let is_pending = |vm: &Vm| vm.owner.as_ref().is_some_and(|owner| owner.host == self.host) && !vm.is_at_rest;
+            let is_pending =
+                |vm: &Vm| vm.owner().is_some_and(|owner| owner.host == self.host) && !vm.evidence.is_at_rest;
             if !self.records.vms.values().any(is_pending)
                 || MountStatus::attached().unwrap_or_default().iter().any(|mount| VolumeKey::of(mount) == self.key)
             {
@@ -312,9 +291,9 @@ impl Follower {
         for mount in mounts.iter().filter(|mount| VolumeKey::of(mount) == self.key) {
             Marks::of_this_host().retain(&mount.mount_point, |name| vms.contains_key(name));
         }
-        self.watches.retain(|name, _| vms.contains_key(name));
+        self.planners.retain(|name, _| vms.contains_key(name));
         self.asked_locks.retain(|name, _| vms.contains_key(name));
-        self.following.retain(vms);
+        self.name_asked_at.retain(|name, _| vms.contains_key(name));
     }
 
     async fn definition(&mut self, name: &str, version: Version) -> Option<Definition> {
@@ -326,127 +305,44 @@ impl Follower {
     }
 
     /// Returns whether this host could start the VM.
-    async fn look_at(
+    async fn look_at<'a>(
         &mut self,
-        name: &str,
-        vm: &Vm,
+        (name, vm): (&'a str, &'a Vm),
         state: Option<State>,
-        scene: &mut Scene<'_>,
+        scene: &mut Scene<'a>,
     ) -> Result<Readiness, ErrorKind> {
-        let (mounts, lives, is_mine) =
-            (scene.mounts, scene.lives, placement::runs_on(vm, scene.lives) == Some(&self.host));
-        let state = state.map(|state| if is_mine { state.explained(name) } else { state });
-        let domain = state.map(|state| state.domain);
-        if !self.calls.contains_key(name) && matches!(domain, None | Some(Domain::Off(_))) {
-            // The guest may have ended since `record_endings` has looked.
-            let mount = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key);
-            if mount.is_some_and(|mount| endings::unrecorded(name, vm, mount, mounts).is_some()) {
-                self.has_acted = true;
-                return Ok(Readiness::Unchecked);
+        let facts = self.gather((name, vm), state, scene).await?;
+        let plan = self.planners.entry(name.to_owned()).or_default().plan(&facts, scene, &self.records);
+        for step in plan.steps {
+            match step {
+                Step::Rewrite { before, after, mount } => {
+                    scene.rewrites += 1;
+                    self.follow_disks((name, vm), (before, after), mount, scene.mounts).await;
+                }
+                Step::Mark(mount) => Marks::of_this_host().set(name, &mount.mount_point),
+                Step::Guard { mount, taps } => {
+                    let guest = Guest::new(name, mount, vm, taps.to_vec());
+                    if guest.process.is_some() && Guest::load(name).as_ref() != Some(&guest) {
+                        guest.store().map_err(|error| ErrorKind::Io(format!("the guest was not noted: {error}")))?;
+                    }
+                }
+                Step::ReleaseMemory => self.shared.resources.borrow_mut().release(name),
+                Step::LimitStarts { has_to_yield } => {
+                    if !self.shared.resources.borrow_mut().admits_start(name, has_to_yield) {
+                        break;
+                    }
+                }
+                Step::PromiseMemory(memory) => {
+                    let mut resources = self.shared.resources.borrow_mut();
+                    resources.promise(name, memory);
+                    scene.free_memory = resources.free_memory();
+                    scene.claimed.insert(name.to_owned());
+                }
+                Step::Act(action) => self.carry_out(name, vm, action).await?,
+                Step::LookAgainSoon => self.has_acted = true,
             }
         }
-        let is_active = matches!(domain, Some(Domain::Running | Domain::InTransit));
-        let is_owner = |mount: &&MountStatus| {
-            VolumeKey::of(mount) == self.key && vm.owner.as_ref().is_some_and(|owner| owner.session == mount.session)
-        };
-        let known_locks = match mounts.iter().find(is_owner).filter(|_| domain == Some(Domain::Running)) {
-            Some(mount) => self.known_locks(name, vm, mount).await?,
-            None => None,
-        };
-        let mut definition = match domain {
-            Some(_) => self.definition(name, if is_active { Version::Live } else { Version::Persistent }).await,
-            None => None,
-        };
-        let is_usable = |mount: &&MountStatus| {
-            VolumeKey::of(mount) == self.key && guard::order(mount.session, Some(mount), boot_time()) == Order::Run
-        };
-        if definition.is_none() && domain.is_some() {
-            return Ok(Obstacle::NoLibvirt.into());
-        }
-        let of_disks = definition.as_ref().and_then(|definition| definition.mount(mounts)).filter(is_usable);
-        // The record may name this host after the disks were moved away, and after a transient domain has vanished.
-        let is_holder = |mount: &&MountStatus| vm.owner.iter().chain(&vm.target).any(|it| it.session == mount.session);
-        let mount = of_disks.or_else(|| mounts.iter().filter(is_usable).find(is_holder));
-        let loss = match mount.filter(|_| !is_active) {
-            Some(mount) => Writers { client: &self.client, mount_point: &mount.mount_point }.doubt(vm, lives).await?,
-            None => None,
-        };
-        if let Some(mount) = mount.filter(|_| !is_active && loss.is_none() && pending::is_due(vm, lives)) {
-            self.apply_pending(name, vm, mount).await?;
-            return Ok(Readiness::Unchecked);
-        }
-        // After a loss, this host's definition may be all that names the latest disks.
-        if let Some((own, mount)) = definition.clone().zip(of_disks).filter(|_| !is_active && loss.is_none()) {
-            definition = self.follow_disks((name, vm), own, mount, scene).await;
-        }
-        if mount.is_some() && !is_mine {
-            self.shared.resources.borrow_mut().release(name);
-        }
-        let next = if is_active { self.definition(name, Version::Persistent).await } else { definition.clone() };
-        let readiness = match &next {
-            None => Obstacle::NotDefined.into(),
-            Some(_) if of_disks.is_none() => Obstacle::NotMounted.into(),
-            Some(next) => self
-                .readiness(name, vm, next, (mounts, lives))
-                .with_memory(next, scene.free_memory.as_ref().filter(|_| !is_active && !is_mine)),
-        };
-        let Some(mount) = mount else { return Ok(readiness) };
-        Marks::of_this_host().set(name, &mount.mount_point);
-        let guest = Guest::load(name).filter(Guest::is_running);
-        if guest.as_ref().is_some_and(|guest| guest.session != mount.session) {
-            // The guard is about to kill it, or it runs on a detached mount and keeps its record.
-            return Ok(readiness);
-        }
-        if let Some(definition) = definition.as_ref().filter(|_| domain == Some(Domain::Running)) {
-            let now = Guest::new(name, mount, vm, definition.taps.clone());
-            if guest.as_ref() != Some(&now) && now.process.is_some() {
-                now.store().map_err(|error| ErrorKind::Io(format!("the guest was not noted: {error}")))?;
-            }
-        }
-        let is_free = !placement::partners(name, &self.records.vms).any(|(partner, _)| scene.claimed.contains(partner));
-        let place = scene.lines.get(name).and_then(|line| line.hosts.iter().find(|(host, _)| *host == self.host));
-        let defined = next.map(|next| next.layout(mount, mounts));
-        // A guest that has ended since `state` was read has the definition of its next start.
-        let running = definition.as_ref().filter(|it| is_active && it.is_of_running_guest);
-        let live = running.map(|it| Live { defined, known_locks, ..it.live(mount, mounts) });
-        let view = View {
-            now: boot_time(),
-            me: &Holder { host: self.host.clone(), session: mount.session },
-            vm,
-            lives,
-            domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
-            live: live.as_ref(),
-            halt: state.and_then(|state| state.halt),
-            is_stalled: state.is_some_and(|state| state.is_unexplained),
-            is_leaving: scene.is_leaving,
-            others_may_boot: standbys::may_be_booting(name, vm, &self.records.hosts, lives),
-            loss: loss.as_deref(),
-            turn: place.filter(|_| is_free && readiness.would_start()).map(|(_, turn)| *turn),
-        };
-        if !self.calls.contains_key(name)
-            && let Some(action) = self
-                .watches
-                .entry(name.to_owned())
-                .or_default()
-                .decide(&view)
-                .or_else(|| follow_edit(&view, definition.as_ref().filter(|_| of_disks.is_some())?, mounts))
-        {
-            let has_to_yield = || placement::has_to_yield(vm, &self.records, lives, &scene.lines);
-            if action == Action::Start && !self.shared.resources.borrow_mut().admits_start(name, has_to_yield()) {
-                return Ok(readiness);
-            }
-            if action == Action::Start
-                || matches!(&action, Action::Record(next, _) if next.starts != vm.starts && !is_active)
-            {
-                let mut resources = self.shared.resources.borrow_mut();
-                resources.promise(name, definition.map(|definition| definition.memory).unwrap_or_default());
-                scene.free_memory = resources.free_memory();
-                scene.claimed.insert(name.to_owned());
-            }
-            self.has_acted |= matches!(action, Action::Evict(_) | Action::Record(..));
-            self.carry_out(name, vm, action).await?;
-        }
-        Ok(readiness)
+        Ok(plan.readiness)
     }
 
     async fn carry_out(&mut self, name: &str, vm: &Vm, action: Action) -> Result<(), ErrorKind> {
@@ -491,7 +387,7 @@ impl Follower {
             if words[0] == "start" {
                 let change = async |record: &mut Option<Vm>| {
                     // The hook has changed other fields.
-                    let now = record.as_mut().filter(|now| (&now.owner, now.starts) == (&vm.owner, vm.starts))?;
+                    let now = record.as_mut().filter(|now| (now.owner(), now.starts) == (vm.owner(), vm.starts))?;
                     let event;
                     (*now, event) = decision::failure(now, &host, &format!("could not be started ({why})"));
                     Some(event)
@@ -568,21 +464,6 @@ impl Follower {
         };
         store::update(&self.client, &self.host, change).await
     }
-}
-
-/// Records what a stopped VM uses after its definition was edited on its last host. A file in the place of a disk is pinned, but a start
-/// with it needs `weft ha add`.
-fn follow_edit(&View { me, vm, .. }: &View<'_>, definition: &Definition, mounts: &[MountStatus]) -> Option<Action> {
-    let is_last_host = vm.owner.is_none() && vm.last_host.as_ref() == Some(&me.host);
-    let placed = is_last_host.then(|| definition.place(mounts))?.ok()?;
-    let is_redefined = placed.disks != vm.disks && vm.wanted == Wanted::Stopped && !vm.is_held_back();
-    if is_redefined && let Some(next) = whereabouts::redefined(vm, &definition.layout(placed.mount, mounts)) {
-        return Some(Action::Record(Box::new(next), None));
-    }
-    let mut footprint = Footprint { bases: vm.footprint.bases.clone(), ..definition.footprint(placed.mount, mounts) };
-    let new_disks = placed.disks.iter().filter(|disk| !vm.disks.contains(disk));
-    footprint.files.extend(new_disks.map(|disk| (disk.into(), weft_proto::pins::PinKind::Image)));
-    (footprint != vm.footprint).then(|| Action::Record(Box::new(Vm { footprint, ..vm.clone() }), None))
 }
 
 /// Stores `next` if the record is still `before`. Returns whether it was.

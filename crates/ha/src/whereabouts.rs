@@ -5,7 +5,7 @@
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
 use crate::pending::Pending;
-use crate::record::{Footprint, KnownLocks, Vm, shortened};
+use crate::record::{Evidence, Footprint, KnownLocks, Vm, shortened};
 use std::path::PathBuf;
 use weft_proto::pins::{TakenLock, WriteLock};
 use weft_types::{InodeNumber, SessionId};
@@ -45,16 +45,17 @@ pub fn seen(vm: &Vm, live: &Live) -> Vm {
         None => disks.is_empty().then(|| "all its disks in the volume were detached".to_owned()),
     };
     let (uuid, copying, uncovered) = (live.uuid.clone(), live.copying.clone(), live.uncovered.clone());
-    let last_host = vm.owner.as_ref().map(|owner| owner.host.clone()).or_else(|| vm.last_host.clone());
-    let mut next = Vm { uuid, copying, uncovered, doubt, last_host, renamed_to: None, is_at_rest: false, ..vm.clone() };
+    let last_host = vm.owner().map(|owner| owner.host.clone()).or_else(|| vm.last_host.clone());
+    let evidence = Evidence { copying, doubt, is_at_rest: false, ..vm.evidence.clone() };
+    let mut next = Vm { uuid, uncovered, last_host, renamed_to: None, evidence, ..vm.clone() };
     next.note_side_files(live.job_targets.iter());
     // `copying` names one device, so the targets of all jobs stay unknown until the last job has ended.
     let none_known = live.known_locks.map(|known| KnownLocks { up_to: None, ..known });
-    next.known_locks = match live.copying {
-        None => live.known_locks.or(vm.known_locks),
-        Some(_) => vm.known_locks.or(none_known),
+    next.evidence.known_locks = match live.copying {
+        None => live.known_locks.or(vm.evidence.known_locks),
+        Some(_) => vm.evidence.known_locks.or(none_known),
     };
-    if next.doubt.is_some() {
+    if next.evidence.doubt.is_some() {
         // The old layout tells when the disk is back.
         return next;
     }
@@ -101,24 +102,25 @@ fn with_recorded_bases(last: &Live, vm: &Vm) -> Live {
 #[must_use]
 pub fn ended(vm: &Vm, last: &Live, ending: Ending) -> Vm {
     // A start that has failed tells nothing new about the same disks.
-    let is_news = vm.has_started || last.layout.disks() != vm.disks || !last.outside.is_empty();
-    let next = if is_news { seen(vm, &with_recorded_bases(last, vm)) } else { Vm { doubt: None, ..vm.clone() } };
+    let is_news = vm.has_started() || last.layout.disks() != vm.disks || !last.outside.is_empty();
+    let next = if is_news { seen(vm, &with_recorded_bases(last, vm)) } else { vm.clone().with_doubt(None) };
     let top_of = |vm: &Vm, device: &str| Some(vm.layout.as_ref()?.drive(device)?.top.clone());
     let may_have_pivoted = |device: &&String| {
         ending == Ending::Abrupt
             && top_of(vm, device) == top_of(&next, device)
             && !planted(Mutant::StartAfterCrashInCopy)
     };
-    let in_copy = vm.copying.as_ref().filter(may_have_pivoted);
+    let in_copy = vm.evidence.copying.as_ref().filter(may_have_pivoted);
     let doubt = in_copy.map(|device| format!("it ended while its disk {device} was being copied or committed"));
-    Vm { doubt: next.doubt.clone().or(doubt), copying: None, is_at_rest: true, ..next }
+    let doubt = next.evidence.doubt.clone().or(doubt);
+    Vm { evidence: Evidence { doubt, copying: None, is_at_rest: true, ..next.evidence.clone() }, ..next }
 }
 
 /// A file that the guest of `session` may have pivoted to: its QEMU has locked it for writing, and the record does not account for that.
 /// `history` has those locks, and `named` the files of the record.
 #[must_use]
 pub fn unknown_image(vm: &Vm, session: SessionId, history: &[TakenLock], named: &[InodeNumber]) -> Option<InodeNumber> {
-    let known = vm.known_locks.filter(|_| !planted(Mutant::StartBesideUnknownImage))?;
+    let known = vm.evidence.known_locks.filter(|_| !planted(Mutant::StartBesideUnknownImage))?;
     let up_to = known.up_to.filter(|_| known.session == session);
     let unknown = history.iter().filter(|lock| Some(lock.request) > up_to && !named.contains(&lock.inode));
     unknown.max_by_key(|lock| lock.request).map(|lock| lock.inode)
@@ -140,7 +142,7 @@ pub fn redefined(vm: &Vm, layout: &Layout) -> Option<Vm> {
 /// Whether [`doubt_after_loss`] has anything to judge, once all holders are fenced. An earlier release records no layout, and no orderly end.
 #[must_use]
 pub const fn is_unaccounted(vm: &Vm) -> bool {
-    vm.owner.is_some() && vm.layout.is_some() && vm.doubt.is_none() && !vm.is_at_rest
+    vm.owner().is_some() && vm.layout.is_some() && vm.evidence.doubt.is_none() && !vm.evidence.is_at_rest
 }
 
 /// Why the recorded disks may lack writes of a guest whose host is gone. QEMU releases its lock on a file that it stops writing to.
@@ -150,8 +152,8 @@ pub fn doubt_after_loss(
     lock_of: impl Fn(&str, SessionId) -> Option<WriteLock>,
     unknown_image: Option<InodeNumber>,
 ) -> Option<String> {
-    let (owner, layout) = vm.owner.as_ref().zip(vm.layout.as_ref()).filter(|_| is_unaccounted(vm))?;
-    let has = |path: &str, lock| vm.owner.iter().chain(&vm.target).any(|it| lock_of(path, it.session) == Some(lock));
+    let (owner, layout) = vm.owner().zip(vm.layout.as_ref()).filter(|_| is_unaccounted(vm))?;
+    let has = |path: &str, lock| vm.holders().any(|it| lock_of(path, it.session) == Some(lock));
     // A migration's source gives its locks to the destination.
     let last = vm.target.as_ref().unwrap_or(owner);
     let host = &last.host;
@@ -162,8 +164,8 @@ pub fn doubt_after_loss(
             return Some(shortened(&format!("it had stopped writing to {path} before {host} was lost")));
         }
         // QEMU keeps the old file locked for a moment after a pivot.
-        let is_copied =
-            vm.copying.as_ref() == Some(device) || drive.bases.iter().any(|base| has(&base.path, WriteLock::Kept));
+        let is_copied = vm.evidence.copying.as_ref() == Some(device)
+            || drive.bases.iter().any(|base| has(&base.path, WriteLock::Kept));
         if is_copied && !planted(Mutant::StartDuringCopy) {
             return Some(format!("its disk {device} was being copied or committed when {host} was lost"));
         }

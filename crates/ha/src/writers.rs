@@ -63,7 +63,7 @@ impl Writers<'_> {
 
     /// Why the disks of a guest whose host is gone may lack writes. `None` also while a holder is not fenced.
     pub async fn doubt(self, vm: &Vm, lives: &Lives) -> Result<Option<String>, ErrorKind> {
-        let sessions: Vec<_> = vm.owner.iter().chain(&vm.target).map(|holder| holder.session).collect();
+        let sessions: Vec<_> = vm.holders().map(|holder| holder.session).collect();
         if !whereabouts::is_unaccounted(vm) || sessions.iter().any(|session| lives.get(*session).is_some()) {
             return Ok(None);
         }

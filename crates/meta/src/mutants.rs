@@ -393,6 +393,10 @@ weft_types::planted_bugs! {
     DetachLockedImage,
     /// Another host can write to the image of a protected guest that runs (design 17.1).
     OverwritePinnedDisk,
+    /// A VM's record that cannot be decoded lets every host write to its images (design 17.1).
+    TrustDamagedRecord,
+    /// The holders in a VM's record are decoded while nodes of the last release still search it for bytes (design 17.1).
+    DecodeHoldersAtOnce,
     /// An image that its guest has left counts as written until the guest's host died (design 14.5).
     ForgetReleasedLock,
     /// An image does not lead to the files that its QEMU has locked after it (design 14.5).

@@ -10,7 +10,7 @@ use crate::mutants::{Mutant, planted};
 use crate::read;
 use crate::view::{StateError, View};
 use weft_types::map::NodeState;
-use weft_types::{EventKind, FeatureLevel};
+use weft_types::{EventKind, FeatureLevel, SessionId};
 
 /// What container engines write their layers with: files without a name that may get one, and names that leave a whiteout where they were.
 pub const LAYERS: FeatureLevel = FeatureLevel(1);
@@ -66,6 +66,13 @@ pub const BEGIN_PROTOCOL_5: Command = Command::EndGrace { up_to: 0, max_files: 0
 pub(crate) fn acts_as_protocol_4(view: &dyn View) -> Result<bool, StateError> {
     let has_begun = feature_level(view)? > FeatureLevel(0) || view.get(keys::LAST_UNNAMED)?.is_some();
     Ok(!has_begun && !planted(Mutant::NewEffectsAtOnce))
+}
+
+/// Whether a VM's record lets a session write to its images below [`FeatureLevel::TYPED_HOLDERS`], where the JSON is searched for bytes.
+/// `weft image resize` of those releases opens an image for writing in order to grow it.
+pub(crate) fn admits_writer(record: Option<&[u8]>, session: SessionId, mount_point: &str) -> bool {
+    let has = |text: &str| record.is_some_and(|json| json.windows(text.len()).any(|part| part == text.as_bytes()));
+    !has(r#""target":null"#) || has(&format!(r#""session":{}}}"#, session.0)) || mount_point == "weft image"
 }
 
 /// The text that an event has in the state: `what` in the words of that feature level.

@@ -29,12 +29,29 @@ pub struct Pins {
 /// The extended attribute that holds a record of `weft ha`.
 pub const RECORD_ATTRIBUTE: &[u8] = b"trusted.weft.ha";
 
-/// Whether a VM's record names no destination of a migration, and not this session as its owner. The record is JSON, in which no text
-/// can contain these bytes.
-#[must_use]
-pub fn is_closed_to(record: &[u8], session: SessionId) -> bool {
-    let has = |text: &str| record.windows(text.len()).any(|part| part == text.as_bytes());
-    has(r#""target":null"#) && !has(&format!(r#""session":{}}}"#, session.0))
+/// A host, and the mount session through which it uses a VM's disks.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Holder {
+    pub host: String,
+    pub session: SessionId,
+}
+
+/// The part of a VM's record that decides who may write to its images. [`Pins::running`] follows the record only a second later.
+///
+/// The metadata group decodes these fields, so a change to them needs a feature level.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
+pub struct Holders {
+    pub owner: Option<Holder>,
+    /// The destination of a migration that is under way.
+    pub target: Option<Holder>,
+}
+
+impl Holders {
+    /// Whether the session may open the VM's images for writing. During a migration every session may.
+    #[must_use]
+    pub fn admit(&self, session: SessionId) -> bool {
+        self.target.is_some() || self.owner.as_ref().is_some_and(|owner| owner.session == session)
+    }
 }
 
 /// What became of the last lock that a session's QEMU took to write to an image.

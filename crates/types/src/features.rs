@@ -42,6 +42,8 @@ impl FeatureLevel {
     pub const SAFE_DEFAULTS: Self = Self(31);
     /// The metadata group records its events in the words of the manual.
     pub const REWORDED_EVENTS: Self = Self(31);
+    /// The metadata group decodes the holders in a VM's record, and exempts no program from them (design 17.1).
+    pub const TYPED_HOLDERS: Self = Self(31);
     /// Release 0.4.0. An older program is refused at its hello, and a leader raises the cluster to this level before it serves (design 3.1).
     pub const OLDEST_PEER: Self = Self(30);
     /// All that this release knows.

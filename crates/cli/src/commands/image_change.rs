@@ -221,9 +221,8 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
             let what = format!("grows {image} from {} to {}", units::bytes(before), units::bytes(arguments.size));
             return arguments.consent.decide(context, &what).map(|_| false);
         }
-        let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
-        file.set_size(arguments.size).await.map_err(|error| not_resized(path, &error))?;
-        file.flush().await.and(file.close().await).doing(format!("resize {image}")).map(|()| true)
+        // As truncate(2) does, without opening it for writing: only its own host may do that while a protected guest runs.
+        file.set_size(arguments.size).await.map(|()| true).map_err(|error| not_resized(path, &error))
     }
     .await;
     let closed = file.close().await.doing(format!("close {image}"));

@@ -77,7 +77,7 @@ fn a_record_of_release_0_4_0_opens() {
         "copying":null,"is_at_rest":true,"doubt":null,"renamed_to":null,"is_stalled":false,"shutdown_seconds":null,
         "pending":{"shared":[],"added":[],"removed":[],"unfollowed":null},"side_files":[]}"#;
     let vm: Vm = serde_json::from_str(json).unwrap();
-    assert!(is_due(&vm) && vm.known_locks.is_none());
+    assert!(is_due(&vm) && vm.evidence.known_locks.is_none());
     assert_eq!(complete(&vm).footprint.bases, ["templates/mid", "templates/base"].map(PathBuf::from));
 }
 

@@ -1,61 +1,14 @@
-//! Whether a start of one VM on this host would succeed, and the one reason if not.
+//! Checks this host's definition of one VM against its record, and against what the host has.
 
 use super::Follower;
 use crate::checks::Verdict;
+use crate::decision::plan::Planner;
 use crate::definition::{Definition, Placed};
+use crate::libvirt;
 use crate::needs::Need;
-use crate::record::{Host, Lives, Memory, Obstacle, Vm, shortened};
-use crate::{libvirt, memory};
+use crate::readiness::Readiness;
+use crate::record::{Lives, Obstacle, Vm};
 use weft_command::mount_status::MountStatus;
-
-#[derive(PartialEq, Eq)]
-pub(super) enum Readiness {
-    Ready,
-    /// The host would try, and health warns with this text, which follows its name.
-    Doubtful(String),
-    Unchecked,
-    /// An earlier release reads only the kind. The text follows the name of the host.
-    Hindered(Obstacle, Option<String>),
-}
-
-impl From<Obstacle> for Readiness {
-    fn from(obstacle: Obstacle) -> Self {
-        Self::Hindered(obstacle, None)
-    }
-}
-
-impl Readiness {
-    pub const fn would_start(&self) -> bool {
-        matches!(self, Self::Ready | Self::Doubtful(_))
-    }
-
-    pub fn with_memory(self, definition: &Definition, free: Option<&Memory>) -> Self {
-        match free.and_then(|free| memory::lack(free, &definition.memory)) {
-            Some(lack) if self.would_start() => Self::Hindered(Obstacle::NoMemory, Some(lack)),
-            _ => self,
-        }
-    }
-
-    /// What the host has published last.
-    pub fn as_in(report: &Host, name: &str) -> Self {
-        match (report.vms.get(name), report.reasons.get(name).cloned()) {
-            (None, _) => Self::Unchecked,
-            (Some(None), doubt) => doubt.map_or(Self::Ready, Self::Doubtful),
-            (Some(Some(obstacle)), reason) => Self::Hindered(*obstacle, reason),
-        }
-    }
-
-    pub fn add_to(self, report: &mut Host, name: &str) {
-        let (obstacle, reason) = match self {
-            Self::Ready => (None, None),
-            Self::Doubtful(doubt) => (None, Some(doubt)),
-            Self::Unchecked => return,
-            Self::Hindered(obstacle, reason) => (Some(obstacle), reason),
-        };
-        report.vms.insert(name.to_owned(), obstacle);
-        report.reasons.extend(reason.map(|reason| (name.to_owned(), shortened(&reason))));
-    }
-}
 
 impl Follower {
     /// Apart from memory.
@@ -66,7 +19,7 @@ impl Follower {
         definition: &Definition,
         (mounts, lives): (&[MountStatus], &Lives),
     ) -> Readiness {
-        let life = vm.owner.as_ref().and_then(|owner| lives.get(owner.session));
+        let life = vm.owner().and_then(|owner| lives.get(owner.session));
         if let Some(hindrance) =
             self.second_site.hindrance(vm, life.is_some_and(|it| !it.struck && it.silent_ms.is_none()))
         {
@@ -80,7 +33,7 @@ impl Follower {
                 return Readiness::Hindered(Obstacle::Refused, Some(format!("cannot protect it, because {why}")));
             }
             Ok(Placed { mount, disks }) if disks != vm.disks || has_other_bases(mount) => {
-                let remedy = match self.following.failure(name) {
+                let remedy = match self.planners.get(name).and_then(Planner::rewrite_failure) {
                     Some(why) => format!("{why}: run `weft ha sync` on its last host"),
                     None if vm.last_host.as_ref() == Some(&self.host) => {
                         "accept them with `weft ha add` there".to_owned()

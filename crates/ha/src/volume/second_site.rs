@@ -2,8 +2,8 @@
 //!
 //! Guarantees: a second site that cannot be reached delays a start once, and never prevents it. Must not know: how a replication runs.
 
-use super::readiness::Readiness;
 use crate::mutants::{Mutant, planted};
+use crate::readiness::Readiness;
 use crate::record::{Obstacle, Vm};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -57,7 +57,7 @@ impl SecondSite {
             );
             return Some(Readiness::Hindered(Obstacle::Refused, Some(why)));
         }
-        let may_be_promoted = vm.has_started && !is_alive && of_vm.any(|one| matches!(one.role, Role::Sends(_)));
+        let may_be_promoted = vm.has_started() && !is_alive && of_vm.any(|one| matches!(one.role, Role::Sends(_)));
         (may_be_promoted && self.began.elapsed() < FIRST_RUN_WITHIN).then_some(Readiness::Unchecked)
     }
 }

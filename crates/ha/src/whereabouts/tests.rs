@@ -42,7 +42,7 @@ fn usual() -> [String; 2] {
 }
 
 fn running() -> Vm {
-    let vm = Vm { has_started: true, last_host: Some("hv1".to_owned()), ..Vm::new(Vec::new()).claimed_by(&holder(1)) };
+    let vm = Vm { last_host: Some("hv1".to_owned()), ..Vm::new(Vec::new()).adopted_by(&holder(1)) };
     seen(&vm, &live(&usual()))
 }
 
@@ -90,7 +90,7 @@ pub fn a_change_that_no_agent_has_recorded_is_doubted() -> Checked {
     must(doubt(&seen(&vm, &live(&[usual()[0].clone(), with_mirror("vdb", "data")])), &kept), "a copy")?;
 
     let released = [("top", 1, Released), ("data", 1, Released)];
-    let at_rest = ended(&Vm { doubt: Some("lost".to_owned()), ..vm.clone() }, &live(&usual_at_end()), Ending::Abrupt);
+    let at_rest = ended(&vm.clone().with_doubt(Some("lost".to_owned())), &live(&usual_at_end()), Ending::Abrupt);
     must(can_start(&at_rest) && !doubt(&at_rest, &released), "an orderly end is doubted")?;
     must(!doubt(&Vm { layout: None, ..vm.clone() }, &released), "the end under an earlier release is doubted")?;
     let migrating = Vm { target: Some(holder(2)), ..vm };
@@ -148,7 +148,7 @@ pub fn only_a_lock_that_no_agent_has_seen_is_doubted() -> Checked {
 }
 
 pub fn only_the_last_host_starts_it_with_more_or_fewer_disks() -> Checked {
-    let ([system, data], vm) = (usual(), Vm { owner: None, ..running() });
+    let ([system, data], vm) = (usual(), running().released());
     let admits = |disks: &[String]| {
         let layout = live(disks).layout;
         let offer = Offer { disks: &layout.disks(), layout: Some(&layout), ..Offer::default() };

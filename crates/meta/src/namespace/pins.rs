@@ -1,6 +1,6 @@
 //! Refuses to delete, rename, replace, shrink or overwrite what a protected VM needs, and records each refusal as an event (design 17.1).
 //!
-//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: more of that record than who runs the VM.
+//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: more of that record than its `Holders`.
 
 use super::served::mount_point;
 use super::snapshots::record_event;
@@ -16,10 +16,10 @@ use crate::txn::{Fault, Txn};
 use crate::view::{Key, View as _};
 use serde::{Deserialize, Serialize};
 use weft_proto::namespace::{Mutation, NamespaceReply};
-use weft_proto::pins::{MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE, is_closed_to};
+use weft_proto::pins::{Holders, MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE};
 use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
-use weft_types::{ErrorKind, EventKind, InodeNumber, LockRange, SessionId};
+use weft_types::{ErrorKind, EventKind, FeatureLevel, InodeNumber, LockRange, SessionId};
 
 /// swtpm's file with the keys, for TPM 1.2 and 2.0.
 const TPM_STATE_FILES: [&[u8]; 2] = [b"tpm-00.permall", b"tpm2-00.permall"];
@@ -130,6 +130,16 @@ fn objection_for(
     Ok(None)
 }
 
+/// Whether the VM's record lets the session write to its images. A record that cannot be decoded lets none.
+fn admits_writer(space: &Space<'_, '_>, record: InodeNumber, session: SessionId) -> Result<bool, Fault> {
+    let json: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, record, RECORD_ATTRIBUTE))?;
+    if feature_level(space.txn)? < FeatureLevel::TYPED_HOLDERS && !planted(Mutant::DecodeHoldersAtOnce) {
+        return Ok(replay::admits_writer(json.as_deref(), session, &mount_point(space, session)?));
+    }
+    let holders = json.and_then(|json| serde_json::from_slice::<Holders>(&json).ok());
+    Ok(holders.map_or_else(|| planted(Mutant::TrustDamagedRecord), |holders| holders.admit(session)))
+}
+
 /// On a standby the VM looks shut off, and `virsh vol-wipe` takes no lock. The destination of a migration has to open the images.
 fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> Result<Option<Objection>, Fault> {
     let prefix = keys::pins_on(space.volume, image);
@@ -137,13 +147,10 @@ fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> R
         let (pin, record): (Pin, _) = (codec::decode(&key, &bytes)?, InodeNumber(keys::last_u64(&key)));
         let pins: Pins = space.txn.require(&keys::pins(space.volume, record))?;
         let Some(running) = pins.running.filter(|running| *running != session) else { continue };
-        let stored: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, record, RECORD_ATTRIBUTE))?;
         if feature_level(space.txn)? >= replay::GUEST_WRITERS
-            && stored.is_some_and(|stored| is_closed_to(&stored, session))
             // A guest that has migrated while it was paused takes its locks only when it is resumed.
             && space.txn.get(&keys::open(running, image))?.is_some()
-            // It checks for a guest by itself, and may grow the image.
-            && mount_point(space, session)? != "weft image"
+            && !admits_writer(space, record, session)?
             && !planted(Mutant::OverwritePinnedDisk)
         {
             let vm = pins.vm.replace(char::is_control, "?");

@@ -35,6 +35,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::BalanceShrinksVolume | Mutant::UseTinyDisk => balance::a_further_disk_never_makes_a_volume_smaller,
         Mutant::OpenFileInTrash => trash::a_file_in_the_trash_cannot_be_opened_by_its_number,
         Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
+        Mutant::TrustDamagedRecord | Mutant::DecodeHoldersAtOnce => pins::a_guest_stays_guarded_while_the_level_rises,
         Mutant::ForgetLaterLock => pins::an_image_leads_to_what_only_its_own_qemu_has_locked_later,
         Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,
         Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,

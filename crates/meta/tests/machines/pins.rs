@@ -5,10 +5,17 @@ use super::snapshots::{ROOT, Shop, resize};
 use super::{Outcome, must};
 use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply, NewInode, Query, RenameMode, XattrMode};
 use weft_proto::pins::{PinKind, Pins, RECORD_ATTRIBUTE, WriteLock};
-use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
+use weft_types::{ErrorKind, FeatureLevel, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
 
 pub(super) fn unlink(parent: InodeNumber, name: &str) -> Mutation {
     Mutation::Unlink { parent, name: name.into() }
+}
+
+/// A VM's record as every release begins it, with `more` behind.
+fn record(owner: SessionId, target: Option<SessionId>, more: &str) -> String {
+    let holder = |session: SessionId| format!(r#"{{"host":"hv","session":{}}}"#, session.0);
+    let (owner, target) = (holder(owner), target.map_or("null".to_owned(), holder));
+    format!(r#"{{"wanted":"running","disks":["vm/disk"],"owner":{owner},"target":{target},"has_started":true{more}}}"#)
 }
 
 impl Shop {
@@ -17,6 +24,11 @@ impl Shop {
             (session(self, "weft ha run"), self.w.make(self.admin, ROOT, "record", NewInode::Regular).unwrap());
         let pins = Pins { vm: "web".to_owned(), running: Some(self.admin), inodes: inodes.iter().copied().collect() };
         self.w.mutate(agent, Mutation::Pin { record, pins }).unwrap();
+    }
+
+    fn write_record(&mut self, json: &str) {
+        let (inode, name) = (self.find("record").unwrap(), RECORD_ATTRIBUTE.to_vec());
+        self.ask(Mutation::SetXattr { inode, name, value: json.into(), mode: XattrMode::CreateOrReplace }).unwrap();
     }
 
     /// As QEMU does.
@@ -91,30 +103,62 @@ pub(super) fn an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go() -> Outcom
 
 pub(super) fn only_its_host_writes_to_a_running_guests_image() -> Outcome {
     let mut shop = upgraded();
-    let (disk, standby) = (shop.disk, session(&mut shop, "/mnt/vms"));
+    let (disk, owner, standby) = (shop.disk, shop.admin, session(&mut shop, "/mnt/vms"));
     shop.pin(&[(disk, PinKind::Image)]);
-    let record = |shop: &mut Shop, target: &str| {
-        let (inode, name) = (shop.find("record").unwrap(), RECORD_ATTRIBUTE.to_vec());
-        let value = format!(r#"{{"target":{target}}}"#).into_bytes();
-        shop.ask(Mutation::SetXattr { inode, name, value, mode: XattrMode::CreateOrReplace }).unwrap();
-    };
-    record(&mut shop, "null");
+    shop.write_record(&record(owner, None, ""));
     shop.attach(disk);
     let refusal = shop.w.open(standby, disk, true);
     must!(matches!(refusal, Err(ErrorKind::Busy(why)) if why.contains("VM web runs")), "a standby can wipe it");
     must!(shop.w.open(standby, disk, false).is_ok(), "a backup cannot read it");
     must!(shop.w.open(shop.admin, disk, true).is_ok(), "its own QEMU cannot open it again");
     let command = session(&mut shop, "weft image");
-    must!(shop.w.open(command, disk, true).is_ok(), "`weft image resize` cannot grow it");
-    record(&mut shop, "{}");
+    must!(shop.w.mutate(command, resize(disk, 2000)).is_ok(), "`weft image resize` cannot grow it");
+    shop.write_record(&record(owner, Some(standby), ""));
     must!(shop.w.open(standby, disk, true).is_ok(), "it cannot migrate");
-    record(&mut shop, &format!(r#"null,"owner":{{"session":{}}}"#, standby.0));
+    shop.write_record(&record(standby, None, ""));
     must!(shop.w.open(standby, disk, true).is_ok(), "its new host has to wait for the pins");
-    record(&mut shop, "null");
+    shop.write_record(&record(owner, None, ""));
     shop.ask(Mutation::Close { inode: disk }).unwrap();
     must!(shop.w.open(standby, disk, true).is_ok(), "it stays reserved after its guest has ended");
     shop.w.open(shop.admin, disk, false).unwrap();
     must!(shop.w.open(standby, disk, true).is_err(), "a standby can wipe the disk of a guest without locks");
+    Ok(())
+}
+
+pub(super) fn a_guest_stays_guarded_while_the_level_rises() -> Outcome {
+    let mut shop = Shop::new();
+    let (disk, owner) = (shop.disk, shop.admin);
+    let [standby, command] = ["/mnt/vms", "weft image"].map(|mount_point| session(&mut shop, mount_point));
+    let raise = |shop: &mut Shop, up_to| {
+        let known_by = shop.w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
+        shop.w.run(weft_meta::Command::UseFeatures { up_to, known_by });
+    };
+    let writers = |shop: &mut Shop| [standby, command].map(|session| shop.w.open(session, disk, true).is_ok());
+    let plain = record(owner, None, "");
+    let with_other_session = record(owner, None, &format!(r#","later":{{"session":{}}}"#, standby.0));
+    let with_other_target = record(owner, Some(command), r#","later":{"target":null}"#);
+    // Each with the sessions that may write before the level has risen, and afterwards.
+    let records = [
+        (plain.as_str(), [false, true], [false; 2]),
+        (&with_other_session, [true; 2], [false; 2]),
+        (&with_other_target, [false, true], [true; 2]),
+        (&plain.replace(':', ": "), [true; 2], [false; 2]),
+        ("{", [true; 2], [false; 2]),
+    ];
+    raise(&mut shop, FeatureLevel::OLDEST_PEER);
+    shop.pin(&[(disk, PinKind::Image)]);
+    shop.attach(disk);
+    for (json, before, _) in records {
+        shop.write_record(json);
+        must!(writers(&mut shop) == before, "nodes of 0.4.0 decide otherwise for {json}");
+    }
+    shop.write_record(&plain);
+    raise(&mut shop, FeatureLevel::TYPED_HOLDERS);
+    must!(writers(&mut shop) == [false; 2], "the record and the pins of 0.4.0 guard nothing");
+    for (json, _, after) in records {
+        shop.write_record(json);
+        must!(writers(&mut shop) == after, "the wrong sessions may write for {json}");
+    }
     Ok(())
 }
 

@@ -51,11 +51,11 @@ async fn forget(client: &Client, host: &str) -> Outcome<bool> {
     let mut records = Records::default();
     records.refresh(&store::asking(client), client.volume().id).await.doing("read the protected VMs")?;
     // An empty list would allow all hosts.
-    let is_listed = |vm: &Vm| vm.hosts.len() > 1 && vm.hosts.iter().any(|it| it == host);
+    let is_listed = |vm: &Vm| vm.settings.hosts.len() > 1 && vm.settings.hosts.iter().any(|it| it == host);
     records.vms.retain(|_, vm| is_listed(vm));
     for name in records.vms.keys() {
         let change = async |record: &mut Option<Vm>| {
-            record.iter_mut().filter(|vm| is_listed(vm)).for_each(|vm| vm.hosts.retain(|it| it != host))
+            record.iter_mut().filter(|vm| is_listed(vm)).for_each(|vm| vm.settings.hosts.retain(|it| it != host))
         };
         store::update(client, name, change).await.doing("change the hosts of a VM")?;
     }

@@ -40,7 +40,7 @@ impl Predecessor {
             let is_in_the_way = |holder: &&weft_ha::record::Holder| {
                 lives.get(holder.session).is_some() && (holder.host != own.host || former != name)
             };
-            if let Some(holder) = vm.owner.iter().chain(&vm.target).find(is_in_the_way) {
+            if let Some(holder) = vm.holders().find(is_in_the_way) {
                 return Err(Failure::input(format!(
                     "VM {} may run on {} as {former} of volume {}: stop it there with `weft ha stop {}` first",
                     name.escape_debug(),
@@ -56,9 +56,11 @@ impl Predecessor {
 
     /// A new record with its settings.
     pub fn successor(&self) -> Vm {
-        let Vm { wanted, hosts, grace_seconds, priority, apart, shutdown_seconds, .. } = self.vm.clone();
-        let apart = if self.is_in_other_volume { Vec::new() } else { apart };
-        Vm { wanted, hosts, grace_seconds, priority, apart, shutdown_seconds, ..Vm::new(Vec::new()) }
+        let mut next = Vm { wanted: self.vm.wanted, settings: self.vm.settings.clone(), ..Vm::new(Vec::new()) };
+        if self.is_in_other_volume {
+            next.settings.apart.clear();
+        }
+        next
     }
 
     /// Removes the record. `name` takes its place in the rules of other VMs.
@@ -66,11 +68,11 @@ impl Predecessor {
         let work = async |client: &Client| {
             let mut records = Records::default();
             records.refresh(&store::asking(client), client.volume().id).await.doing("read the protected VMs")?;
-            for (other, _) in records.vms.iter().filter(|(_, vm)| vm.apart.contains(&self.name)) {
+            for (other, _) in records.vms.iter().filter(|(_, vm)| vm.settings.apart.contains(&self.name)) {
                 let change = async |record: &mut Option<Vm>| {
                     let Some(vm) = record else { return };
-                    vm.apart.retain(|it| *it != self.name);
-                    vm.apart.extend((!self.is_in_other_volume).then(|| name.to_owned()));
+                    vm.settings.apart.retain(|it| *it != self.name);
+                    vm.settings.apart.extend((!self.is_in_other_volume).then(|| name.to_owned()));
                 };
                 store::update(client, other, change).await.doing(format!("record VM {other}"))?;
             }

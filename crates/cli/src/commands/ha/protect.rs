@@ -70,8 +70,9 @@ fn partners(name: &str, typed: &[String], records: &Records) -> Outcome<Vec<Stri
 
 /// The rule holds for both VMs, so it has to leave the other records too.
 async fn end_apart(client: &Client, name: &str, records: &Records) -> Outcome {
-    for (other, _) in records.vms.iter().filter(|(_, vm)| vm.apart.iter().any(|it| it == name)) {
-        let change = async |record: &mut Option<Vm>| record.iter_mut().for_each(|vm| vm.apart.retain(|it| it != name));
+    for (other, _) in records.vms.iter().filter(|(_, vm)| vm.settings.apart.iter().any(|it| it == name)) {
+        let change =
+            async |record: &mut Option<Vm>| record.iter_mut().for_each(|vm| vm.settings.apart.retain(|it| it != name));
         store::update(client, other, change).await.doing(format!("record VM {other}"))?;
     }
     Ok(())
@@ -211,7 +212,7 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 )));
             }
             let known = records.vms.get(name).into_iter().chain(predecessor.iter().map(|it| &it.vm));
-            let doubt = known.filter_map(|vm| vm.doubt.clone()).next();
+            let doubt = known.filter_map(|vm| vm.evidence.doubt.clone()).next();
             if let Some(host) = runs_on.filter(|host| **host != me.host && doubt.is_some()) {
                 return Err(Failure::input(format!("VM {name} runs on {host} with other disks: run this there")));
             }
@@ -227,26 +228,26 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
  let before = record.clone();
  let vm = record.get_or_insert_with(|| predecessor.as_ref().map_or_else(|| Vm::new(Vec::new()), Predecessor::successor));
                 let has_other_disks = vm.disks != disks;
-                vm.shutdown_seconds = arguments.shutdown_time.map(|time| time.as_secs()).or(vm.shutdown_seconds);
-                (vm.disks, vm.hosts) = (disks, hosts.unwrap_or_else(|| vm.hosts.clone()));
-                vm.grace_seconds = arguments.grace.unwrap_or(vm.grace()).as_secs();
-                if domain == Domain::Running && vm.owner.is_none() {
-                    *vm = Vm { has_started: true, ..vm.claimed_by(&me) };
+                vm.settings.shutdown_seconds = arguments.shutdown_time.map(|time| time.as_secs()).or(vm.settings.shutdown_seconds);
+                (vm.disks, vm.settings.hosts) = (disks, hosts.unwrap_or_else(|| vm.settings.hosts.clone()));
+                vm.settings.grace_seconds = arguments.grace.unwrap_or(vm.grace()).as_secs();
+                if domain == Domain::Running && vm.owner().is_none() {
+                    *vm = vm.adopted_by(&me);
                 }
-                (vm.priority, vm.apart) = (arguments.priority.unwrap_or(vm.priority), apart.unwrap_or_else(|| vm.apart.clone()));
+                (vm.settings.priority, vm.settings.apart) = (arguments.priority.unwrap_or(vm.settings.priority), apart.unwrap_or_else(|| vm.settings.apart.clone()));
                 if runs_on.is_none_or(|host| *host == me.host) {
                     (vm.footprint, vm.last_host) = (definition.footprint(mount, &mounts), Some(me.host.clone()));
                     vm.local_bases = definition.local_bases(&mounts);
                     (vm.uuid, vm.renamed_to) = (definition.uuid.clone(), None);
-                    if has_other_disks || doubt.is_some() || vm.owner.is_none() || domain == Domain::Running {
+                    if has_other_disks || doubt.is_some() || vm.owner().is_none() || domain == Domain::Running {
                         vm.layout = Some(layout);
                     }
                     if has_other_disks || doubt.is_some() {
                         vm.pending = weft_ha::pending::Pending::default();
                     }
                     // A doubt that has come up since the question stays.
-                    if doubt.is_some() || has_other_disks && vm.doubt.is_none() {
-                        (vm.doubt, vm.copying, vm.is_at_rest) = (None, None, domain != Domain::Running);
+                    if doubt.is_some() || has_other_disks && vm.evidence.doubt.is_none() {
+                        (vm.evidence.doubt, vm.evidence.copying, vm.evidence.is_at_rest) = (None, None, domain != Domain::Running);
                     }
                 }
                 (vm.clone(), before.as_ref() != Some(&*vm))

@@ -219,7 +219,7 @@ pub(super) async fn copy(
     let placed = definition.place(&mounts).map_err(refused)?;
     let (me, layout) = (&placed.mount.host, definition.layout(placed.mount, &mounts));
     let is_last_host = vm.last_host.as_ref() == Some(me);
-    match vm.layout.as_ref().filter(|_| vm.owner.is_some()) {
+    match vm.layout.as_ref().filter(|_| vm.owner().is_some()) {
         Some(running) if !layout.conforms_to(running) => {
             xml = drives::rewritten(&xml, running, placed.mount, &mounts).map_err(|why| {
                 refused(format!(
@@ -258,14 +258,14 @@ pub(super) async fn copy(
             Err(why) => troubles.push(format!("VM {typed} was not copied to {host}: {why}")),
         }
     }
-    let uncovered = vm.uncovered.as_ref().filter(|_| vm.owner.is_some());
+    let uncovered = vm.uncovered.as_ref().filter(|_| vm.owner().is_some());
     troubles.extend(uncovered.map(|why| {
         format!(
             "VM {typed} would still not be restarted as it runs now, because {}",
             why.replace(char::is_control, "?")
         )
     }));
-    let unfollowed = vm.pending.unfollowed.as_ref().filter(|_| vm.owner.is_some());
+    let unfollowed = vm.pending.unfollowed.as_ref().filter(|_| vm.owner().is_some());
     troubles.extend(unfollowed.map(|device| weft_ha::overview::unfollowed_change(name, device)));
     Ok(Copied { name: name.to_owned(), to: copied, print: definition.print })
 }
