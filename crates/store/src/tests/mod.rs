@@ -22,6 +22,7 @@ mod inodes;
 mod inventory;
 mod layers;
 mod many_chunks;
+mod migration;
 mod model;
 mod pages;
 mod raw_log;

@@ -1,0 +1,4 @@
+//! Disks of the earlier formats.
+
+mod recording;
+mod samples;
