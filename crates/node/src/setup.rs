@@ -287,7 +287,7 @@ pub fn store_config(config: &NodeConfig) -> StoreConfig {
         segments,
         retained_segments: segments / 4,
         open_chunks: memory.open_chunks,
-        closed_trailer_bytes: ((config.checksum_cache_mib as usize) << 20) / config.disks.len().max(1),
+        hash_cache_bytes: ((config.checksum_cache_mib as usize) << 20) / config.disks.len().max(1),
         max_entries: memory.journal_entries,
         backlog_bytes: memory.backlog_bytes,
         ..StoreConfig::default()

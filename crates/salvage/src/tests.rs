@@ -8,7 +8,7 @@ use weft_meta::MemoryView;
 use weft_store::fault::{PowerLoss, Random, SimDisk};
 use weft_store::mutants::{Mutant, plant};
 use weft_store::salvage::{Hints, SalvagedDisk};
-use weft_store::{Completeness, Disk, Expected, Identity, NewFormat, ReplicaState, Store, StoreConfig};
+use weft_store::{Completeness, Disk, Expected, Identity, ReplicaState, Store, StoreConfig};
 use weft_types::checksum::block_hashes;
 use weft_types::map::{AckMode, ClusterMap, Member, MemberState, PgRecord, VolumeRecord, VolumeState, pg_of_chunk};
 use weft_types::{
@@ -51,18 +51,15 @@ fn groups_on(disk: usize) -> impl Iterator<Item = PgId> {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed);
+        let random = Random::new(seed);
         let disks: Vec<_> = (0..DISKS).map(|_| SimDisk::new(1 << 30)).collect();
         let open = |(number, disk): (usize, &SimDisk)| {
-            let new_format = if random.chance(70) { NewFormat::Slots } else { NewFormat::ChunkFiles };
-            let config = StoreConfig { new_format, ..StoreConfig::small() };
+            let config = StoreConfig::small();
             let identity = Identity { cluster: ClusterId(1), disk: DiskId(number as u128 + 1), node: NodeId(1) };
             Store::format(disk, identity, &config).unwrap();
             let expected = Expected { cluster: ClusterId(1), disk: None, node: None };
             let mut store = Store::open(disk.clone(), expected, config).unwrap().0;
             store.register_volume(VOLUME, chunk_size()).unwrap();
-            store.allow_direct_writes().unwrap();
-            store.allow_cuts();
             for pg in groups_on(number) {
                 store.create_pg(pg).unwrap();
                 let state =

@@ -55,7 +55,7 @@ pub fn build(world: &mut World, options: &Options) {
             page_bytes,
             backlog_bytes: mix.backlog_bytes,
             deferred_blocks: mix.deferred_blocks,
-            reads_trailers_elsewhere: mix.backlog_bytes > 0,
+            reads_hashes_elsewhere: mix.backlog_bytes > 0,
             owner_never_waits: mix.backlog_bytes > 0,
             cuts_above_chunks,
             direct_blocks: if mix.direct_writes { StoreConfig::small().direct_blocks } else { u16::MAX },

@@ -17,7 +17,7 @@ const WRITE_COST_BYTES: usize = 256;
 
 pub(crate) struct Write<F> {
     pub segment: Arc<Segment<F>>,
-    /// Or the tag of an incoming file.
+    /// Or the tag of an incoming slot.
     pub lap: u32,
     pub offset: u32,
     pub bytes: Bytes,
@@ -25,7 +25,7 @@ pub(crate) struct Write<F> {
     pub padding_bytes: usize,
     /// The journal is whole up to here without this write.
     pub behind: JournalPosition,
-    /// Whose blocks these are, when they go to an incoming file.
+    /// Whose blocks these are, when they go to an incoming slot.
     pub entry: Option<(PgId, EntryHeader)>,
 }
 

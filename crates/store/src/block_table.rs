@@ -1,15 +1,13 @@
-//! What a mount needs to read a chunk's files by itself: the chunk's block table (design 15).
+//! What a mount needs to read a chunk's slots by itself: the chunk's block table (design 15).
 //!
 //! Guarantees: an entry of a table describes what a read would have returned; no data are read. Must not know: who may have a table.
 
 use crate::chunk_entry::Found;
 use crate::disk::Disk;
 use crate::error::Result;
-use crate::files::chunk_file::ChunkCache;
 use crate::mutants::{Mutant, planted};
 use crate::presence::PresenceJob;
 use crate::store::Store;
-use std::sync::Arc;
 use weft_types::block_table::{BlockEntry, BlockTable, LayerDepth};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkSize, Lineage, PgId};
 
@@ -18,8 +16,6 @@ pub struct TableJob<D: Disk> {
     size: ChunkSize,
     /// The layers that have the chunk, the nearest first.
     layers: Vec<Layer<D>>,
-    cache: Arc<ChunkCache<D>>,
-    epoch: u64,
 }
 
 struct Layer<D: Disk> {
@@ -44,7 +40,7 @@ impl<D: Disk> TableJob<D> {
                 });
             }
         }
-        Ok(Self { size, layers, cache: Arc::clone(store.chunk_cache()), epoch: store.chunk_cache().epoch() })
+        Ok(Self { size, layers })
     }
 
     /// Whether it belongs on a thread that may wait for the disk.
@@ -56,9 +52,7 @@ impl<D: Disk> TableJob<D> {
     /// After an error all blocks are unknown. The reads that follow then report it.
     #[must_use]
     pub fn run(&self) -> BlockTable {
-        // A checkpoint may have moved a block from one layer to another between the reads of their trailers.
-        let is_undisturbed = || self.cache.epoch() == self.epoch || planted(Mutant::TableAcrossCheckpoint);
-        self.merge_layers().ok().filter(|_| is_undisturbed()).unwrap_or_else(|| BlockTable::unknown(self.size))
+        self.merge_layers().unwrap_or_else(|_| BlockTable::unknown(self.size))
     }
 
     fn merge_layers(&self) -> Result<BlockTable> {

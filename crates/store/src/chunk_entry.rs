@@ -1,8 +1,8 @@
-//! What memory keeps of each chunk that a checkpoint has stored. From disk format 5 on, the index has the same entries.
+//! What memory keeps of each chunk that a checkpoint has stored. The index has the same entries.
 //!
 //! The order of fields and variants is on the disk. Must not know: files.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) fn chunks_after(
 
 /// A chunk as the last checkpoint left it. It takes about 92 bytes, with its key and its share of the map.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub(crate) struct ChunkBase {
+pub(crate) struct ChunkBase<H = Home> {
     pub version: LogPosition,
     pub generation: TruncateGeneration,
     pub end_bytes: u32,
@@ -43,7 +43,14 @@ pub(crate) struct ChunkBase {
     pub occupancy: Occupancy,
     /// The hashes of some blocks are lost.
     pub is_damaged: bool,
-    pub home: Home,
+    pub home: H,
+}
+
+impl<H> ChunkBase<H> {
+    pub(crate) fn map_home<T>(self, map: impl FnOnce(H) -> T) -> ChunkBase<T> {
+        let Self { version, generation, end_bytes, present, occupancy, is_damaged, home } = self;
+        ChunkBase { version, generation, end_bytes, present, occupancy, is_damaged, home: map(home) }
+    }
 }
 
 /// What is known of a chunk's blocks without its hashes. The order of the variants is part of the disk format.
@@ -52,42 +59,29 @@ pub(crate) enum Occupancy {
     Any,
     /// It has no block, not even a hole.
     Empty,
-    /// Each block hides the layers below. Releases before feature level 22 cannot read this.
+    /// Each block hides the layers below.
     OnlyHoles,
 }
 
 /// Where a chunk's blocks and hashes are.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub(crate) enum Home {
-    /// A file of its own, with the trailer that it had last.
-    File(TrailerMark),
-    /// A file of its own that has changed since the disk got format 5. Its trailers are outdated.
-    FileWithPages(Pages),
-    Slot(Slot, Pages),
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Home {
+    pub slot: Slot,
+    pub pages: Pages,
+}
+
+/// The index stores a home as the third variant of an enum. `migrate` decodes that enum, because it knows the other two.
+impl Serialize for Home {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_newtype_variant("Home", 2, "Slot", &(self.slot, &self.pages))
+    }
 }
 
 impl Home {
-    pub(crate) fn with_pages(slot: Option<Slot>, pages: Pages) -> Self {
-        match slot {
-            Some(slot) => Self::Slot(slot, pages),
-            None => Self::FileWithPages(pages),
-        }
-    }
-
-    /// The default for a chunk without a trailer.
-    pub(crate) fn mark(&self) -> TrailerMark {
-        if let Self::File(mark) = self { *mark } else { TrailerMark::default() }
-    }
-
-    pub(crate) const fn slot(&self) -> Option<Slot> {
-        if let Self::Slot(slot, _) = self { Some(*slot) } else { None }
-    }
-
     pub(crate) fn pages(&self) -> &[PageRef] {
-        match self {
-            Self::File(_) => &[],
-            Self::FileWithPages(Pages::Few(pages)) | Self::Slot(_, Pages::Few(pages)) => pages,
-            Self::FileWithPages(Pages::Many(pages)) | Self::Slot(_, Pages::Many(pages)) => pages,
+        match &self.pages {
+            Pages::Few(pages) => pages,
+            Pages::Many(pages) => pages,
         }
     }
 
@@ -101,7 +95,7 @@ impl Home {
 }
 
 /// Counts through all data files of a volume.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct Slot(pub u32);
 
 /// Of 4 KiB, in the file of hashes or of the index.
@@ -130,6 +124,12 @@ pub(crate) enum Pages {
     Many(Box<[PageRef]>),
 }
 
+impl Default for Pages {
+    fn default() -> Self {
+        Self::Few(Default::default())
+    }
+}
+
 impl From<Vec<PageRef>> for Pages {
     fn from(pages: Vec<PageRef>) -> Self {
         match pages[..] {
@@ -140,27 +140,11 @@ impl From<Vec<PageRef>> for Pages {
     }
 }
 
-/// Which trailer of a chunk's file it is.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, Debug)]
-pub(crate) struct TrailerMark {
-    /// Tells the file from one of the same name before it. 0: a version wrote it that did not tell them apart.
-    pub birth: u64,
-    /// Counts the trailers of a file.
-    pub serial: u64,
-}
-
-impl TrailerMark {
-    /// Whether the trailer that was found is older than one that was on the disk.
-    pub(crate) const fn is_behind(self, known: Self) -> bool {
-        known.birth != 0 && self.birth == known.birth && self.serial < known.serial
-    }
-}
-
 /// What the stored hashes and the journal say of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
     Content(BlockHash),
-    /// Filled, or made zeros, and not in the chunk's file yet.
+    /// Filled, or made zeros, and not in the chunk's slot yet.
     Zeros,
     Nothing,
     /// Its hash was lost.

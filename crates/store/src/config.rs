@@ -22,21 +22,25 @@ pub struct Geometry {
 }
 
 impl Geometry {
+    /// Less than any chunk.
+    const FILE_PER_SLOT_BYTES: u64 = 4096;
+
+    /// For a file system that cannot punch holes. Truncating a data file then returns the space of its one slot.
+    #[must_use]
+    pub(crate) const fn with_file_per_slot(self) -> Self {
+        Self { data_file_bytes: Self::FILE_PER_SLOT_BYTES, ..self }
+    }
+
+    pub(crate) const fn has_file_per_slot(self) -> bool {
+        self.data_file_bytes == Self::FILE_PER_SLOT_BYTES
+    }
+
     pub(crate) const fn is_possible(self) -> bool {
         self.data_file_bytes.is_power_of_two()
             && self.data_file_bytes <= 1 << 40
             && matches!(self.least_pages_per_chunk, 1 | 2 | 4 | 8 | 16)
             && matches!(self.extent_pages, 1..=65_536)
     }
-}
-
-/// The format that a new disk gets.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NewFormat {
-    /// Format 5, unless the file system cannot hold it.
-    Slots,
-    /// The oldest that has the disk's features, so that its node can still be downgraded. The node converts it when the cluster allows that.
-    ChunkFiles,
 }
 
 /// Sizes and bounds. Production uses the defaults; tests use small ones.
@@ -52,30 +56,25 @@ pub struct StoreConfig {
     pub ballast_bytes: u64,
     /// Free bytes below which nothing more is admitted.
     pub reserve_bytes: u64,
-    /// Open chunk files, each with its trailer in memory. A chunk of more than 4 MiB counts as several.
-    /// With slots: twice as many cached pages of hashes, and half as many open data files.
+    /// Twice as many pages of hashes are cached, and half as many data files are open.
     pub open_chunks: usize,
-    /// Memory for the trailers of chunk files that are not open, or for more pages of hashes.
-    pub closed_trailer_bytes: usize,
+    /// Memory for more pages of hashes.
+    pub hash_cache_bytes: usize,
     /// Entries the journal may index before the checkpoint is due whatever their size (80 bytes of memory each).
     pub max_entries: usize,
     /// With an external journal, one checkpoint applies about so many entries: 14 s of random writes on a disk of 150 IOPS.
     pub entries_per_slow_checkpoint: usize,
     pub device_speed: DeviceSpeed,
-    /// The inventory of trailers is not written anew before it is longer than this.
-    pub inventory_bytes: u64,
-    /// An opening reads every trailer of a disk with at most so many chunks. A larger disk opens by its inventory (decision 0053).
+    /// An opening verifies all pages of hashes of a disk with at most so many chunks.
     pub checked_chunks: usize,
-    /// A larger disk lists the directories of so many placement groups at once.
-    pub survey_threads: usize,
     /// So much of what is staged may wait for the end of the turn.
     pub staged_bytes: usize,
     /// So much may wait for another thread to write it (design 6.2). Zero: the owner's thread makes all writes.
     pub backlog_bytes: usize,
     /// A write of so many blocks is worth that other thread.
     pub deferred_blocks: u16,
-    /// Questions about present blocks leave trailers that are not in memory to another thread.
-    pub reads_trailers_elsewhere: bool,
+    /// Questions about present blocks leave hashes that are not in memory to another thread.
+    pub reads_hashes_elsewhere: bool,
     /// So do all other questions, and the owner waits for no checkpoint (design 6.6).
     pub owner_never_waits: bool,
     /// A truncation or deletion changes the entry of each chunk only if the replica has at most so many of the object (design 6.5).
@@ -86,22 +85,17 @@ pub struct StoreConfig {
     pub page_bytes: u32,
     /// Writes of so many blocks may go past the journal (design 6.1).
     pub direct_blocks: u16,
-    /// A sync of incoming files pays when it covers so much.
+    /// A sync of incoming slots pays when it covers so much.
     pub direct_sync_bytes: u64,
-    /// While streams are written, each sync makes empty incoming files until so many are ready.
-    pub spare_files: usize,
     /// A sync asks for free space again when more than this was appended since the last time. Until then those bytes count as taken.
     pub unmeasured_bytes: u64,
-    /// A checkpoint makes at most so many punches and unlinks of chunk files. It leaves the others to trim jobs.
-    pub frees_per_checkpoint: usize,
-    /// One job of the sweep for excess space looks at so many chunk files. Zero: there is no sweep.
+    /// One job of the sweep for excess space queues so many chunks. Zero: there is no sweep.
     pub swept_chunks: usize,
     /// Whether a build with debug assertions checks the invariants of each replica.
     pub checks_invariants: bool,
-    /// For a disk that gets format 5.
+    /// For a disk that is formatted or migrated.
     pub geometry: Geometry,
-    pub new_format: NewFormat,
-    /// With format 5, the state file has about so many removals at most. The older ones are in an archive (design 6.9).
+    /// The state file has about so many removals at most. The older ones are in an archive (design 6.9).
     pub recent_removals: usize,
 }
 
@@ -114,29 +108,24 @@ impl Default for StoreConfig {
             ballast_bytes: 256 << 20,
             reserve_bytes: 512 << 20,
             open_chunks: 1024,
-            closed_trailer_bytes: 0,
+            hash_cache_bytes: 0,
             max_entries: 262_144,
             entries_per_slow_checkpoint: 1024,
             device_speed: DeviceSpeed::Measured,
-            inventory_bytes: 1 << 20,
             checked_chunks: 4096,
-            survey_threads: 4,
             staged_bytes: 256 << 10,
             backlog_bytes: 16 << 20,
             deferred_blocks: 16,
-            reads_trailers_elsewhere: true,
+            reads_hashes_elsewhere: true,
             owner_never_waits: true,
             cuts_above_chunks: 8,
             dead_chunks_per_checkpoint: 4096,
             page_bytes: 4096,
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
-            spare_files: 32,
             unmeasured_bytes: 256 << 10,
-            frees_per_checkpoint: 8,
             swept_chunks: 1024,
             geometry: Geometry { data_file_bytes: 4 << 30, least_pages_per_chunk: 1, extent_pages: 512 },
-            new_format: NewFormat::Slots,
             recent_removals: 1024,
             checks_invariants: true,
         }
@@ -154,29 +143,24 @@ impl StoreConfig {
             ballast_bytes: 64 << 10,
             reserve_bytes: 256 << 10,
             open_chunks: 16,
-            closed_trailer_bytes: 16 << 10,
+            hash_cache_bytes: 16 << 10,
             max_entries: 4096,
             entries_per_slow_checkpoint: 8,
             device_speed: DeviceSpeed::Fast,
-            inventory_bytes: 2 << 10,
             checked_chunks: 4096,
-            survey_threads: 1,
             staged_bytes: 0,
             backlog_bytes: 0,
             deferred_blocks: 1,
-            reads_trailers_elsewhere: false,
+            reads_hashes_elsewhere: false,
             owner_never_waits: false,
             cuts_above_chunks: 1,
             dead_chunks_per_checkpoint: 1,
             page_bytes: 1,
             direct_blocks: 1,
             direct_sync_bytes: 0,
-            spare_files: 0,
             unmeasured_bytes: 0,
-            frees_per_checkpoint: usize::MAX,
             swept_chunks: 0,
             geometry: Geometry { data_file_bytes: 256 << 10, least_pages_per_chunk: 2, extent_pages: 4 },
-            new_format: NewFormat::Slots,
             recent_removals: 8,
             checks_invariants: true,
         }

@@ -76,10 +76,6 @@ pub trait DiskFile: Send + Sync + 'static {
     fn drop_cached_range(&self, _offset: u64, _length: u64) {}
     /// A hint: this byte range is read soon. May wait for the disk.
     fn prefetch(&self, _offset: u64, _length: u64) {}
-    /// A hint: the file will be this long, so the file system need not preallocate as it grows. May set the length.
-    fn expect_length(&self, _length: u64) -> io::Result<()> {
-        Ok(())
-    }
     /// The space that the file takes, if that is known.
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
         Ok(None)
@@ -100,7 +96,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Takes the space of a byte range; it reads as zeros, whatever was there, and writing into it needs no more space.
     fn zero(&self, offset: u64, length: u64) -> io::Result<()>;
-    /// Frees the space of a byte range; it reads as zeros.
+    /// Frees the space of a byte range, which then reads as zeros. Does nothing where the file system cannot.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Whether `punch` frees space on this file system. For an empty file.
     fn can_punch(&self) -> bool {
@@ -233,8 +229,6 @@ pub(crate) enum Waiting {
     Refused,
     /// As `Allowed`, and the caches stay as they are.
     Once,
-    /// As `Once`, and a chunk file that is gone is noted as lost.
-    ForScrub,
 }
 
 /// `None` when the file does not exist.

@@ -94,7 +94,7 @@ impl EntryRef {
         JournalPosition { lap: self.lap as u64, offset: self.offset }
     }
 
-    /// The lap of the segment in which its blocks lie, or the tag of their incoming file.
+    /// The lap of the segment in which its blocks lie, or the tag of their incoming slot.
     pub(crate) fn data_lap(&self) -> u32 {
         self.incoming.unwrap_or(self.lap)
     }
@@ -129,7 +129,7 @@ impl EntryRef {
         })
     }
 
-    /// Header and body, and the data unless they lie in an incoming file.
+    /// Header and body, and the data unless they lie in an incoming slot.
     pub(crate) fn record_bytes(&self) -> usize {
         usize::from(self.data_at) + if self.incoming.is_some() { 0 } else { self.range_bytes() }
     }

@@ -47,6 +47,11 @@ pub enum StoreError {
     JournalMissing { disk: String, location: String, why: &'static str },
     #[error("{file} is corrupt: {what}; remove the disk and let the cluster rebuild its replicas elsewhere")]
     Corrupt { file: String, what: String },
+    #[error(
+        "{disk}: lacks {lacking} for its migration to disk format 5; free that much on its file system, or grow the \
+         file system, and restart the node"
+    )]
+    TooFullToMigrate { disk: String, lacking: String },
     #[error("the journal has no space for {needed} bytes; the checkpoint does not keep up")]
     JournalFull { needed: u64 },
     #[error("placement group {pg} has no replica on this disk")]
@@ -77,7 +82,7 @@ impl StoreError {
     /// No space left on the filesystem.
     #[must_use]
     pub fn is_no_space(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if is_no_space(source))
+        matches!(self, Self::TooFullToMigrate { .. }) || matches!(self, Self::Io { source, .. } if is_no_space(source))
     }
 
     /// See [`is_device_failure`].

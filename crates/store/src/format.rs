@@ -2,15 +2,14 @@
 //!
 //! Guarantees: the superblock is written last.
 
-use crate::config::{NewFormat, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::journal_home::{FIRST_GENERATION, JournalHome};
-use crate::sealed::{self, Seal};
+use crate::sealed;
 use crate::state::DiskState;
 use crate::superblock::{
-    CHUNKS_DIR, Identity, JOURNAL_DIR, LOCK_FILE, SUPERBLOCK, Superblock, VERSION_WITH_EXTERNAL_JOURNAL,
-    VERSION_WITH_SLOTS, create_ballast, take_lock, write_state,
+    Identity, JOURNAL_DIR, LOCK_FILE, SUPERBLOCK, Superblock, create_ballast, take_lock, write_state,
 };
 
 /// Makes an empty directory a disk, with its journal in a directory below `journal_location` if that is given.
@@ -41,18 +40,10 @@ pub(crate) fn format<D: Disk>(
     create_ballast(disk, config.ballast_bytes)?;
     home.complete(identity.disk)?;
     home.write_link(disk)?;
-    let slots = if config.new_format == NewFormat::Slots { crate::slots::format(disk, config)? } else { None };
-    if slots.is_none() {
-        disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
-    }
-    write_state(disk, &DiskState { first_live: 1, slots, ..DiskState::default() })?;
+    let slots = crate::slots::format(disk, config)?;
+    write_state(disk, &DiskState { first_live: 1, ..DiskState::default() }, slots)?;
     let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
-    let version = match slots {
-        Some(_) => VERSION_WITH_SLOTS,
-        None if home.is_external() => VERSION_WITH_EXTERNAL_JOURNAL,
-        None => SUPERBLOCK.version,
-    };
-    sealed::write(disk, Seal { version, ..SUPERBLOCK }, &superblock)
+    sealed::write(disk, SUPERBLOCK, &superblock)
 }
 
 /// Written with zeros, not only allocated: an fdatasync of a record then changes no metadata.

@@ -9,12 +9,14 @@ mod lookup;
 use crate::chunk_entry::{ChunkBase, Chunks, Occupancy, span_of};
 use crate::cuts::{Cuts, Truncation};
 use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
-use crate::files::chunk_file::Trailer;
 use crate::layer_maps::LayerMaps;
+use crate::layout::{HASH_BYTES, PAGE_BYTES};
 use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
 use crate::removal_archive::Archived;
-use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
+use crate::state::{
+    Completeness, DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState,
+};
 use crate::totals::Totals;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -53,19 +55,15 @@ pub(crate) struct Group {
     archived: Archived,
     /// Shared with the running checkpoint or trim job, and changed only between those.
     pub chunks: Arc<Chunks>,
-    /// How many of them are in slots.
-    pub in_slots: usize,
     pub totals: Totals,
     pub cuts: Cuts,
-    /// A truncation of an object with more stored chunks than this becomes a cut. `None`: the disk may have no cuts yet.
-    pub cuts_above: Option<usize>,
-    /// Those of them whose files hold no block.
+    /// A truncation of an object with more stored chunks than this becomes a cut.
+    pub cuts_above: usize,
+    /// The stored chunks that hold no block.
     pub empty: BTreeSet<ChunkId>,
     pub overlay: BTreeMap<ChunkId, ChunkOverlay>,
-    /// Room that chunk files have yet to take for fills, and new ones for themselves, by entry, in log order.
+    /// Space that fills and new chunks have yet to take, by entry, in log order.
     pub fills: VecDeque<(LogPosition, u64)>,
-    /// The entries that begin a chunk whose file is yet to be made.
-    new_files: Vec<LogPosition>,
     pub layer_maps: RefCell<LayerMaps>,
 }
 
@@ -93,14 +91,12 @@ impl Group {
             removed_floor: snapshot.removed_floor,
             archived: Archived::default(),
             chunks: Arc::default(),
-            in_slots: 0,
             totals: Totals::default(),
             cuts: Cuts::default(),
-            cuts_above: None,
+            cuts_above: usize::MAX,
             empty: BTreeSet::new(),
             overlay: BTreeMap::new(),
             fills: VecDeque::new(),
-            new_files: Vec::new(),
             layer_maps: RefCell::default(),
         }
     }
@@ -172,7 +168,6 @@ impl Group {
     pub(crate) fn set_chunks(&mut self, chunks: Chunks) {
         self.empty =
             chunks.iter().filter(|(_, base)| base.occupancy == Occupancy::Empty).map(|(chunk, _)| *chunk).collect();
-        self.in_slots = chunks.values().filter_map(|base| base.home.slot()).count();
         self.totals = Totals::default();
         chunks.iter().for_each(|(chunk, base)| self.totals.replace(*chunk, None, Some(base)));
         self.chunks = Arc::new(chunks);
@@ -185,20 +180,17 @@ impl Group {
         } else {
             self.empty.remove(&chunk);
         }
-        self.in_slots += usize::from(base.home.slot().is_some());
         self.totals.replace(chunk, self.chunks.get(&chunk), Some(&base));
-        let old = Arc::make_mut(&mut self.chunks).insert(chunk, base);
-        self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
+        Arc::make_mut(&mut self.chunks).insert(chunk, base);
     }
 
     pub(crate) fn drop_chunk(&mut self, chunk: ChunkId) {
         self.empty.remove(&chunk);
         let old = Arc::make_mut(&mut self.chunks).remove(&chunk);
         self.totals.replace(chunk, old.as_ref(), None);
-        self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
     }
 
-    /// Takes leave of the chunks whose files hold no block, as if they had been deleted, and names them (decision 0031).
+    /// Takes leave of the chunks that hold no block, as if they had been deleted, and names them.
     pub(crate) fn leave_empty(&mut self) -> Vec<(ChunkId, ChunkBase)> {
         let mut left = Vec::new();
         for chunk in std::mem::take(&mut self.empty) {
@@ -223,7 +215,7 @@ impl Group {
         left
     }
 
-    /// Whether other files tell what an object's size and its cuts are asked for: where its writes ended, which its highest chunk
+    /// Whether other chunks tell what an object's size and its cuts are asked for: where its writes ended, which its highest chunk
     /// with an end tells, and its generation, which each of its chunks does.
     fn others_know(&self, chunk: ChunkId, base: &Summary) -> bool {
         let tells = |other: &ChunkId| {
@@ -237,16 +229,6 @@ impl Group {
         let last = ChunkId { index: ChunkIndex(u32::MAX), ..chunk };
         let from = if base.end_bytes == 0 { first } else { chunk };
         self.stored_in(from..=last).take(MOST_WITNESSES).any(|other| tells(&other))
-    }
-
-    /// Whether what is committed and not applied yet removes a chunk: what its file held is needed no more.
-    pub(crate) fn is_to_remove(&self, chunk: ChunkId) -> bool {
-        let unapplied =
-            |removed: &&RemovedChunks| (self.applied < removed.position) && removed.position <= self.committed;
-        let oldest = self.removed.first().filter(|_| self.removed.len() >= MAX_REMOVED_PER_GROUP);
-        // Not all of them are known any more.
-        let forgotten = oldest.is_some_and(|oldest| oldest.position > self.applied);
-        forgotten || self.removed.iter().filter(unapplied).any(|removed| removed.contains(chunk))
     }
 
     fn note_history(&mut self, position: LogPosition) {
@@ -271,7 +253,6 @@ impl Group {
         self.cuts.forget_after(self.applied);
         self.layer_maps = RefCell::default();
         self.fills.clear();
-        self.new_files.clear();
         self.long_effects = LongEffects::default();
     }
 
@@ -283,11 +264,10 @@ impl Group {
         match effect {
             Effect::Nothing => {}
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
-                // Its data count with the journal. A file that is not there yet takes more than they: many small ones are
+                // Its data count with the journal. A chunk that is not stored yet takes more than they: many small ones are
                 // several times of what the journal has of them.
                 if !self.summary(*chunk).exists {
-                    self.new_files.push(position);
-                    self.fills.push_back((position, new_file_bytes(self.chunk_size)));
+                    self.fills.push_back((position, new_chunk_bytes(self.chunk_size)));
                 }
                 let overlay = self.overlay_of(*chunk);
                 for (at, (block, hash)) in range.blocks().zip(hashes).enumerate() {
@@ -306,17 +286,15 @@ impl Group {
             }
             Effect::Cover { chunk, range, generation } => {
                 if !self.summary(*chunk).exists {
-                    self.new_files.push(position);
-                    self.fills.push_back((position, new_file_bytes(self.chunk_size)));
+                    self.fills.push_back((position, new_chunk_bytes(self.chunk_size)));
                 }
                 let overlay = self.overlay_of(*chunk);
                 overlay.cover(position, u32::from(range.first.0), range.end());
                 overlay.summary.fill(position, *generation);
             }
             Effect::Fill { chunk, range, generation, present, .. } => {
-                let file = if self.summary(*chunk).exists { 0 } else { new_file_bytes(self.chunk_size) };
-                self.new_files.extend((file > 0).then_some(position));
-                self.fills.push_back((position, effect.filled_bytes() as u64 + file));
+                let own_bytes = if self.summary(*chunk).exists { 0 } else { new_chunk_bytes(self.chunk_size) };
+                self.fills.push_back((position, effect.filled_bytes() as u64 + own_bytes));
                 let overlay = self.overlay_of(*chunk);
                 overlay.fill(position, u32::from(range.first.0), range.end(), *present);
                 overlay.summary.fill(position, *generation);
@@ -336,10 +314,8 @@ impl Group {
 
     fn overlay_truncation(&mut self, truncation: &Truncation, position: LogPosition) {
         let (object, all) = (truncation.object, span_of(truncation.object, 0..=u32::MAX));
-        // The version of a chunk file does not prove which entries it has.
-        let is_large =
-            |most: usize| self.in_slots == self.chunks.len() && self.chunks.range(all.clone()).nth(most).is_some();
-        let is_cut = self.cuts.lists().contains_key(&object) || self.cuts_above.is_some_and(is_large);
+        let is_cut =
+            self.cuts.lists().contains_key(&object) || self.chunks.range(all.clone()).nth(self.cuts_above).is_some();
         let stored = self.stored_in(if is_cut { truncation.edge() } else { all.clone() });
         let journalled = self.overlay.range(all).filter(|(_, overlay)| overlay.summary.exists).map(|(chunk, _)| *chunk);
         for chunk in stored.chain(journalled).collect::<BTreeSet<_>>() {
@@ -450,10 +426,19 @@ impl Group {
         }
     }
 
+    pub(crate) fn take_state(&mut self, state: ReplicaState) {
+        let completed =
+            self.state.completeness == Completeness::Partial && state.completeness == Completeness::Complete;
+        if completed && !planted(Mutant::CopyKnowsAll) {
+            self.forget_until_complete();
+        }
+        self.state = state;
+    }
+
     /// A copy that is complete now has taken over what others had, and knows of what came until now only what that changed here: a
     /// chunk that went meanwhile and never was here left no trace, in what was copied nor in the log that it followed beside it, nor
     /// did one that was written back to what it was. So it has nothing to tell to whoever parted from the log before.
-    pub(crate) fn forget_until_complete(&mut self) {
+    fn forget_until_complete(&mut self) {
         self.removed_floor = self.removed_floor.max(self.end);
     }
 
@@ -480,7 +465,7 @@ impl Group {
         self.start = self.start.max(position);
     }
 
-    /// Direct entries cannot be sent to anybody once they are applied, for their files are gone.
+    /// Direct entries cannot be sent to anybody once they are applied, for their incoming slots are gone.
     pub(crate) fn drop_applied_direct(&mut self) {
         let applied = self.entries.range(..self.first_after(self.applied));
         if let Some(last) = applied.rev().find(|entry| entry.incoming.is_some()).map(|entry| entry.position) {
@@ -520,22 +505,15 @@ impl Group {
         }
     }
 
-    /// Bytes that fills and new files have yet to take.
+    /// Bytes that fills and new chunks have yet to take.
     pub(crate) fn fills_owed(&self) -> u64 {
         self.fills.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// At most so many inodes are yet to be taken by new files and their directories.
-    pub(crate) fn inodes_owed(&self) -> u64 {
-        let files = self.new_files.len() as u64;
-        files + files.min(crate::files::chunk_file::DIRECTORIES_PER_GROUP)
-    }
-
-    /// Drops from the overlay what is in chunk files now.
+    /// Drops from the overlay what is in the data files now.
     pub(crate) fn forget_applied_overlay(&mut self) {
         let applied = self.applied;
         self.fills.retain(|(position, _)| *position > applied);
-        self.new_files.retain(|position| *position > applied);
         self.cuts.settle(applied, &self.chunks);
         self.long_effects.forget_through(applied);
         self.overlay.retain(|_, overlay| {
@@ -552,7 +530,8 @@ impl Group {
     }
 }
 
-/// What a new chunk file takes besides its blocks: both trailer slots, and what the filesystem knows of it.
-const fn new_file_bytes(size: ChunkSize) -> u64 {
-    2 * Trailer::slot_bytes(size) + BLOCK_SIZE as u64
+/// A generous estimate of what a new chunk takes besides its blocks: pages of hashes, their replacements, and its share of the index.
+const fn new_chunk_bytes(size: ChunkSize) -> u64 {
+    let pages = size.blocks() as usize * HASH_BYTES / PAGE_BYTES + 1;
+    ((2 * pages + 1) * PAGE_BYTES) as u64
 }

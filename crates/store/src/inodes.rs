@@ -1,6 +1,6 @@
 //! How the inodes of a file system limit its free space (design 5.10).
 //!
-//! Each data file takes one, and before disk format 5 each chunk. Credits, placement and health count bytes, so a disk that is short of inodes reports fewer free bytes. Must not know:
+//! Each data file takes one. Credits, placement and health count bytes, so a disk that is short of inodes reports fewer free bytes. Must not know:
 //! what is admitted by that figure.
 
 /// For writes in flight and the node's own files: one part in so many, up to a limit.
@@ -16,10 +16,9 @@ pub struct Inodes {
 }
 
 impl Inodes {
-    /// Without the reserve, and without the `owed` ones that the next checkpoints take.
-    pub(crate) fn for_chunks(self, owed: u64) -> Self {
+    pub(crate) fn without_reserve(self) -> Self {
         let reserve = (self.total / RESERVE_PARTS).min(MAX_RESERVE);
-        Self { total: self.total - reserve, free: self.free.saturating_sub(reserve + owed) }
+        Self { total: self.total - reserve, free: self.free.saturating_sub(reserve) }
     }
 
     #[must_use]

@@ -6,7 +6,7 @@
 
 mod chunks;
 
-pub use chunks::{ChunkDescription, ChunkFiles, TrailerDescription};
+pub use chunks::{ChunkDescription, EntryDescription, StoredChunks};
 
 use crate::disk::{Disk, Filesystem, Usage, read_file};
 use crate::error::{IoContext, Result, StoreError};
@@ -92,7 +92,7 @@ pub fn describe_disk<D: Disk>(disk: &D) -> Result<DiskDescription> {
     });
     Ok(DiskDescription {
         identity: superblock.identity,
-        format_version: crate::sealed::version(disk, superblock::SUPERBLOCK)?.max(superblock::STATE.version),
+        format_version: crate::sealed::version(disk, superblock::SUPERBLOCK)?,
         filesystem: disk.filesystem().during("asking for the filesystem")?,
         usage: disk.usage().during("asking for free space")?,
         segment_bytes: superblock.segment_bytes,

@@ -8,8 +8,9 @@
 //! From the top down; a test keeps the modules free of import cycles.
 //!
 //! - `store` is what the owner calls. `presence`, `block_table` and `scrub` build on it.
-//! - `checkpoint` and `read` are its jobs. `stored` finds a chunk in any format, and `plan` sorts entries by chunk.
-//! - `slots` stores chunks in disk format 5, and `files` in the earlier ones. `slots` knows of those only through `unconverted`.
+//! - `checkpoint` and `read` are its jobs. `stored` finds a chunk, and `plan` sorts entries by chunk.
+//! - `migrate` brings a disk of an earlier format to format 5, and reads those formats for `salvage` and `inspect`.
+//! - `slots` stores chunks, and `replay` rebuilds the logs from the journal.
 //! - `replicas`, `group`, `overlay`, `incoming`, `space`, `ballast` and `removals` own its memory.
 //! - `journal`, `record`, `layout`, `chunk_entry`, `state`, `sealed` and `superblock` are formats.
 //! - `raw_log` stands alone. `inspect` and `salvage` are for operators, and `fault` exists only in tests.
@@ -24,7 +25,7 @@
 //! | a replica's log | [`Store::create_pg`], [`Store::stage`], [`Store::set_committed`], [`Store::cut_tail`], [`Store::reset_log`] |
 //! | writes on another thread | [`Store::defer_writes`], [`Store::written_mark`] |
 //! | durability | [`Store::begin_sync`], [`Store::synced_mark`] |
-//! | background jobs, one at a time | [`Store::begin_checkpoint`], [`Store::begin_conversion`], [`Store::begin_trim`] |
+//! | background jobs, one at a time | [`Store::begin_checkpoint`], [`Store::begin_trim`] |
 //! | verified reads | [`Store::prepare_read`], [`Store::repair_block`] |
 //! | resync | [`Store::chunks_changed_since`], [`Store::block_hashes`] |
 //! | an owner that reads from no device | [`Store::has_hashes`], [`Store::begin_load`] |
@@ -46,7 +47,6 @@ mod error;
 mod exhaustion;
 #[cfg(any(test, feature = "simulated-disks"))]
 pub mod fault;
-mod files;
 mod format;
 mod group;
 mod incoming;
@@ -56,6 +56,7 @@ mod journal;
 mod journal_home;
 mod layer_maps;
 mod layout;
+mod migrate;
 pub mod mutants;
 mod overlay;
 pub mod owner_thread;
@@ -73,6 +74,7 @@ mod region;
 mod removal_archive;
 mod removals;
 mod repaired_blocks;
+mod replay;
 mod replicas;
 pub mod salvage;
 pub mod scrub;
@@ -89,11 +91,10 @@ mod superblock;
 mod tests;
 mod together;
 mod totals;
-mod unconverted;
 
 pub use block_table::TableJob;
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
-pub use config::{DeviceSpeed, Geometry, NewFormat, StoreConfig};
+pub use config::{DeviceSpeed, Geometry, StoreConfig};
 pub use damage::UncopiedBlock;
 pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};
@@ -102,6 +103,7 @@ pub use exhaustion::end_when_out_of_descriptors;
 pub use inodes::Inodes;
 pub use journal::Tail;
 pub use journal_home::{JournalFacts, journal_facts, move_journal};
+pub use migrate::needs_migration;
 pub use mutants::Mutant;
 pub use planned_read::{BadBlock, PlannedRead, ReadOutcome};
 pub use presence::{CountJob, PresenceJob};
@@ -116,9 +118,9 @@ pub use state::{
     SessionRecord,
 };
 pub use store::{
-    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, KnownDamage,
-    LoadJob, LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, ReserveJob, Store, SyncJob,
-    SyncOutcome, TrimJob, TrimOutcome, TrimWork, WriteJob,
+    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Coverage, JournalMark, JournalPressure, KnownDamage, LoadJob,
+    LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, ReserveJob, Store, SyncJob, SyncOutcome,
+    TrimJob, TrimOutcome, TrimWork, WriteJob,
 };
 pub use stored::{ChunkLocation, FileRange};
 pub use superblock::{Expected, Identity, check_disk, identity_of, read_from_device};

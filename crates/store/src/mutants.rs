@@ -7,9 +7,7 @@ weft_types::planted_bugs! {
     MarkBeforeFsync,
     /// Records of a recycled segment's earlier lap are accepted.
     IgnoreLap,
-    /// The journal is trimmed before data and trailers are synced.
-    TrimBeforeTrailerSync,
-    /// Uncommitted entries are applied to chunk files.
+    /// Uncommitted entries are applied to the data files.
     ApplyUncommitted,
     /// A cut is not written to the journal.
     ForgetCut,
@@ -19,8 +17,6 @@ weft_types::planted_bugs! {
     IgnoreLife,
     /// Replay does not check block data against the entry's hashes.
     TrustData,
-    /// A checkpoint does not sync the names of the files it made and removed.
-    SkipNameSync,
     /// Files of the Raft log are removed before what makes them needless is synced.
     RemoveBeforeSync,
     /// Files of the Raft log are removed without waiting for the removal of the one before.
@@ -47,7 +43,7 @@ weft_types::planted_bugs! {
     ForgetFailure,
     /// Blocks are read without being checked.
     UnverifiedRead,
-    /// Blocks of a chunk whose trailer is lost read as absent.
+    /// Blocks of a chunk whose hashes are lost read as absent.
     DamagedIsAbsent,
     /// Reads do not look at the journal.
     IgnoreOverlay,
@@ -55,62 +51,30 @@ weft_types::planted_bugs! {
     ApplyBeforeSync,
     /// A checkpoint writes down that blocks are filled and takes no room for them.
     FillTakesNoRoom,
-    /// What fills have yet to take in chunk files is given to others once more.
+    /// What fills have yet to take in the data files is given to others once more.
     FillOwesNothing,
     /// A chunk that was filled does not count as changed, so a resync passes it by.
     FillIsNoChange,
-    /// A chunk file that a checkpoint removed before it found no room stays in the inventory as if it were there.
-    KeepRemovedChunk,
     /// A copy that is complete believes to know what went before it was.
     CopyKnowsAll,
-    /// An opening does not look whether a trailer is the one that was written last.
-    IgnoreInventory,
-    /// A process that opens a chunk's file again does not look at that either.
-    TrustReopened,
-    /// What a checkpoint wrote is noted before it is synced.
-    InventoryBeforeSync,
-    /// A new file's trailers are compared with those of the file that had its name before.
-    IgnoreBirth,
-    /// An opening takes a chunk whose file is gone for one that never was.
-    GoneIsAbsent,
-    /// A checkpoint does the same.
-    GoneIsNew,
-    /// An opening misses chunk files that a checkpoint removed before it was interrupted.
-    RemovedIsGone,
-    /// A chunk's file stays when nothing is in it any more.
-    KeepEmptyFiles,
-    /// Such a file goes before the state file says that its chunk changed.
-    EmptyGoesFirst,
-    /// An opening believes the summaries of an inventory that has missed a checkpoint.
-    TrustOldSummaries,
-    /// A damaged trailer gets a summary, so the next opening forgets the damage.
-    SumUpDamage,
-    /// A sync leaves out incoming files.
+    /// A chunk keeps its slot when nothing is in it any more.
+    KeepEmptyChunks,
+    /// A sync leaves out incoming slots.
     SkipIncomingSync,
-    /// A sync leaves out the names of incoming files.
-    SkipIncomingNames,
-    /// Replay does not check the blocks in incoming files.
+    /// Replay does not check the blocks in incoming slots.
     TrustIncoming,
     /// Replay takes a last record whose incoming blocks are lost for one that a killed process had not finished.
     LostBlocksAreTorn,
-    /// An incoming file takes the place of a chunk's file that has blocks which it lacks.
+    /// An incoming slot takes the place of a chunk's slot that has blocks which it lacks.
     AdoptPart,
-    /// Replay does not look for an incoming file under its chunk's name.
-    ForgetAdoption,
-    /// A checkpoint removes an adopted file before a mark covers its entries.
-    AdoptWithoutMark,
-    /// A file that was opened during a checkpoint keeps the trailer that it had then.
-    KeepOldTrailer,
     /// A read takes from a file what is still in the backlog.
     ReadPastBacklog,
     /// A sync does not wait for the backlog.
     SyncPastBacklog,
-    /// A checkpoint applies entries whose blocks an incoming file did not take.
+    /// A checkpoint applies entries whose blocks an incoming slot did not take.
     ApplyUnwritten,
     /// Such entries count as durable before a durable mark covers them.
     RescueWithoutMark,
-    /// A disk takes incoming files before its superblock says so.
-    IncomingBeforeFormat,
     /// A trim job punches blocks that were written again after their discard.
     TrimRewritten,
     /// One trim job dirties the extent trees of a whole hard disk.
@@ -119,10 +83,6 @@ weft_types::planted_bugs! {
     UnreadableIsEnd,
     /// Replay skips an unreadable sector that held entries which are not applied.
     SkipUnapplied,
-    /// The readable trailer slot is believed although the unreadable one may be newer.
-    TrustReadableSlot,
-    /// The cached trailer of a closed file is used although a checkpoint has written a newer one.
-    OutdatedClosedTrailer,
     /// A read goes by a map of the lower layers from before one of them changed.
     StaleLayerMap,
     /// An opening syncs the data device, and not the one with the journal (design 12.2).
@@ -133,15 +93,11 @@ weft_types::planted_bugs! {
     SwitchJournalFirst,
     /// Large writes bypass an external journal, and their flushes wait for the data device (design 12.2).
     DirectWritesToSlowDisk,
-    /// Partial checkpoints of an external journal have the same position, so a new chunk file passes for an old copy of the former one (design 12.2).
-    CheckpointsSharePosition,
     /// The copies of outvoted chunks take whatever space the disk has (design 5.13).
     AsideFillsDisk,
-    /// A block table mixes trailers from before and after a checkpoint (design 15.2).
-    TableAcrossCheckpoint,
     /// A block table names a block of which a truncation hides a part (design 15.2).
     TableShowsHiddenBytes,
-    /// The scrub verifies an open chunk file that has lost its name or its trailers (design 5.13).
+    /// The scrub verifies an open data file that was deleted or truncated (design 5.13).
     ScrubTrustsOpenFile,
     /// Of two jobs that sync one file or directory, only the first sees the error (design 4.6).
     SyncErrorSeenOnce,
@@ -191,12 +147,26 @@ weft_types::planted_bugs! {
     NoSparePages,
     /// A chunk gets an incoming slot whose entries stay unapplied (design 6.3).
     AdoptWhileUnapplied,
-    /// A disk gets format 5 while entries lie in incoming files (design 6.4).
-    ConvertWithIncomingFiles,
-    /// A moved chunk takes the version of a trailer that an interrupted checkpoint wrote (design 6.4).
-    MoveTrustsTrailer,
-    /// The directory of chunk files is removed before all are moved (design 6.4).
-    RemoveUnmovedChunks,
+    /// A migration takes hashes for current although newer ones were lost (design 6.4).
+    MigrateOldHashes,
+    /// A migration takes the readable hashes of a chunk although the unreadable ones may be newer (design 6.4).
+    MigrateReadableHashes,
+    /// A migration takes a chunk that the disk has lost for one that never was (design 6.4).
+    GoneIsAbsent,
+    /// A migration misses chunks that a checkpoint removed before it was interrupted (design 6.4).
+    RemovedIsGone,
+    /// A migration does not look for an entry's blocks in the chunk that an interrupted checkpoint made of them (design 6.4).
+    ForgetAdoption,
+    /// A moved chunk keeps the version that an interrupted checkpoint wrote (design 6.4).
+    MoveTrustsVersion,
+    /// A migration moves a chunk into the incoming slot of an entry (design 6.4).
+    MoveIntoIncomingSlot,
+    /// A migration deletes a chunk's old copy before the index names the new one (design 6.4).
+    UnlinkBeforeCommit,
+    /// A migration deletes the list of its changes to the journal before they are synced (design 6.4).
+    ForgetJournalPatches,
+    /// A migration begins on a disk that lacks the space for it (design 6.4).
+    MigrateWithoutSpace,
     /// The state file leaves out the cuts (design 6.5).
     StateWithoutCuts,
     /// A cut also concerns the chunks that were written after it (design 6.5).
@@ -213,8 +183,6 @@ weft_types::planted_bugs! {
     AbsentCountsAsHole,
     /// A chunk counts as one with only holes, although the journal has a write to it (design 7.1).
     HolesHideJournal,
-    /// The index marks a chunk with only holes, although an earlier release may still open the disk (design 7.1).
-    MarkHolesEarly,
     /// Loaded hashes are used although a checkpoint has changed their chunk (design 6.6).
     UseOutdatedLoad,
     /// An opening believes that a preallocated file of the right length has its space (design 6.8).

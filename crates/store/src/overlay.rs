@@ -1,4 +1,4 @@
-//! What is journalled and not yet in chunk files, per chunk, newest first.
+//! What is journalled and not yet in the data files, per chunk, newest first.
 //!
 //! Responsible for: answering where a block's newest content is. Guarantees: memory in proportion to the journal (about
 //! 48 bytes a block); uncommitted entries are included. Must not know: files.
@@ -107,9 +107,9 @@ pub(crate) enum Whereabouts {
     Absent,
     /// Present, all zeros, and nowhere yet.
     Zero,
-    /// In the chunk's file; present with zeros where it is absent there.
+    /// In the chunk's slot; present with zeros where it is absent there.
     FileOrZero,
-    /// In the chunk's file, or absent there.
+    /// In the chunk's slot, or absent there.
     File,
     /// Zeros without room, whatever the file and the layers below have.
     Hole,
@@ -183,7 +183,7 @@ impl ChunkOverlay {
         self.marks.push(Mark { position, from, to, made: Made::Present });
     }
 
-    /// Forgets what a checkpoint has brought to the chunk's file.
+    /// Forgets what a checkpoint has brought to the chunk's slot.
     pub(crate) fn applied(&mut self, to: LogPosition) {
         self.blocks.retain(|(_, b)| b.position > to);
         // A chunk that was written whole and is still in use would keep its room for good.

@@ -19,7 +19,7 @@ use weft_types::{BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, ObjectI
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trust {
     Nothing,
-    /// A block that no trailer names is absent.
+    /// A block that no hash names is absent.
     Holes,
     /// A block is what was written there.
     Everything,
@@ -73,7 +73,7 @@ pub struct PlannedRead<D: Disk> {
     pub(crate) bad: Vec<BadBlock>,
     pub(crate) trust: Trust,
     pub(crate) reader: Arc<ChunkReader<D>>,
-    /// Of a read through layers: the cache's epoch when the read was prepared.
+    /// Of a read through layers: the epoch of the slots when the read was prepared.
     pub(crate) layered: Option<u64>,
 }
 
@@ -106,7 +106,7 @@ impl<D: Disk> PlannedRead<D> {
                 Contents::Blocks { chunk, blocks, ref hashes } => {
                     self.trust == Trust::Everything || found(chunk, blocks).eq(hashes.iter().copied())
                 }
-                Contents::Page(page) => self.reader.slots.as_ref()?.pages.accept(page, <&Page>::try_from(bytes).ok()?),
+                Contents::Page(page) => self.reader.files.pages.accept(page, <&Page>::try_from(bytes).ok()?),
                 Contents::Guess { chunk, blocks, hashes_at } => {
                     let hashes = (0..blocks.count.into()).map(|at| state_in(&self.bytes[hashes_at..], at));
                     let guessed = found(chunk, blocks).flatten().map(BlockState::Data);

@@ -34,7 +34,7 @@ impl<D: Disk> PresenceJob<D> {
     }
 
     /// # Errors
-    /// When the chunk's file cannot be read.
+    /// When the chunk's hashes cannot be read.
     pub fn run(&self) -> Result<Vec<bool>> {
         Ok(self.found()?.iter().map(|found| !matches!(found, Found::Nothing | Found::Hole)).collect())
     }
@@ -70,7 +70,7 @@ impl<D: Disk> CountJob<D> {
     }
 
     /// # Errors
-    /// When a trailer cannot be read.
+    /// When hashes cannot be read.
     pub fn run(&self) -> Result<u64> {
         self.run_while(|| true)
     }
@@ -91,8 +91,8 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn prepare_presence(&self, pg: PgId, chunk: ChunkId) -> Result<PresenceJob<D>> {
         let group = self.group(pg)?;
-        let (stored, elsewhere) = (self.shown_stored(group, chunk), self.config().reads_trailers_elsewhere);
-        let warm_hashes = stored.as_ref().filter(|_| elsewhere).and_then(StoredChunk::warm_hashes);
+        let (stored, elsewhere) = (self.shown_stored(group, chunk), self.config().reads_hashes_elsewhere);
+        let warm_hashes = stored.as_ref().filter(|_| elsewhere).and_then(StoredChunk::hashes_in_memory);
         let may_wait = elsewhere && stored.is_some() && warm_hashes.is_none();
         Ok(PresenceJob {
             size: group.chunk_size,
@@ -157,9 +157,7 @@ impl<D: Disk> Store<D> {
                         before == chunk_blocks
                             || stored.as_ref().is_none_or(|stored| written.all(|block| stored.surely_lacks(block)))
                     });
-                if is_exact && stored.is_none_or(|stored| stored.slots().is_some())
-                    || job.left.len() >= MOST_COUNTED_CHUNKS
-                {
+                if is_exact || job.left.len() >= MOST_COUNTED_CHUNKS {
                     job.counted += most;
                     continue;
                 }

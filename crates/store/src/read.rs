@@ -29,7 +29,7 @@ pub struct ReadJob<D: Disk> {
     pub(crate) stored: Option<StoredChunk<D>>,
     pub(crate) parts: Vec<Part<D>>,
     pub(crate) reader: Arc<ChunkReader<D>>,
-    /// Of the cache, when the job was prepared.
+    /// Of the slots, when the job was prepared.
     pub(crate) epoch: u64,
     pub(crate) trust: Trust,
     /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
@@ -130,9 +130,9 @@ impl<D: Disk> ReadJob<D> {
     pub fn run_from_device(&self) -> Result<ReadOutcome> {
         if let Some(stored) = self.stored.as_ref().filter(|_| self.range.first.0 == 0) {
             stored.uncache();
-            stored.slots().map_or(Ok(()), |slots| slots.scrub_pages(&stored.home))?;
+            stored.slots().scrub_pages(&stored.home)?;
         }
-        let read = self.execute(Waiting::ForScrub)?;
+        let read = self.execute(Waiting::Once)?;
         if self.range.end() == u32::from(self.size.blocks()) {
             self.stored.iter().for_each(StoredChunk::uncache);
         }
@@ -176,7 +176,7 @@ impl<D: Disk> ReadJob<D> {
 
     /// A planned read fetches only the pages that it needs. Those of all layers pay for a chunk that is read again and again.
     fn is_map_worth_a_thread(&self) -> bool {
-        self.reader.slots.is_some() && self.to_map.as_ref().is_some_and(|(map, _)| map.note_miss())
+        self.to_map.as_ref().is_some_and(|(map, _)| map.note_miss())
     }
 
     /// Gives up where hashes are lost or not at hand. A later read tries again.
@@ -242,7 +242,7 @@ impl<D: Disk> ReadJob<D> {
                 Source::Journal { segment, lap, offset, hashes } => {
                     let skipped = usize::from(run.first.0 - part.range.first.0);
                     let offset = u64::from(*offset) + (skipped * BLOCK_SIZE) as u64;
-                    // An incoming file may have become the chunk's file, which checkpoints write to.
+                    // An incoming slot may have become the chunk's slot, which checkpoints write to.
                     let is_incoming = u32::try_from(*lap).is_ok_and(crate::segment::is_tag);
                     let moved = || {
                         segment.lap.load(Ordering::Acquire) != *lap
@@ -337,7 +337,7 @@ impl<D: Disk> ReadJob<D> {
         let planned = lacks.unread.iter().find(|run| matches!(run.contents, Contents::Page(known) if known == page));
         let start = planned.map_or(lacks.planned_bytes, |run| run.place.start);
         if planned.is_none() {
-            let source = self.reader.slots.as_ref()?.pages.file.clone();
+            let source = self.reader.files.pages.file.clone();
             lacks.planned_bytes += PAGE_BYTES;
             lacks.unread.push(Run {
                 source,

@@ -298,10 +298,6 @@ impl DiskFile for RealFile {
         let _ = fs::fadvise(&self.file, offset, NonZeroU64::new(length), fs::Advice::WillNeed);
     }
 
-    fn expect_length(&self, length: u64) -> io::Result<()> {
-        if self.len()? == length { Ok(()) } else { self.set_len(length) }
-    }
-
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
         Ok(u64::try_from(fs::fstat(&self.file)?.st_blocks).ok().map(|sectors| sectors * 512))
     }
@@ -354,11 +350,8 @@ impl DiskFile for RealFile {
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         match fs::fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length) {
-            // Space is not freed there, but the bytes must read as zeros all the same.
-            Err(Errno::OPNOTSUPP) => {
-                let end = self.len()?.min(offset + length);
-                zero_fill(self, offset, end.saturating_sub(offset))
-            }
+            // No read depends on a punch, and zeros would take space.
+            Err(Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
         }
     }

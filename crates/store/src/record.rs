@@ -28,7 +28,7 @@ pub enum Kind {
     RegisterVolume = 10,
     /// An entry copied forward out of a segment that is wanted back.
     EntryAgain = 11,
-    /// An entry whose blocks lie in an incoming file.
+    /// The same as the next in disk formats 3 and 4. Only `migrate` finds its blocks.
     DirectEntry = 12,
     /// An entry whose blocks lie in an incoming slot.
     SlotEntry = 13,

@@ -1,4 +1,4 @@
-//! A byte range of an open file: a slot of a data file, or all of a chunk file or a journal segment.
+//! A byte range of an open file: a slot of a data file, or a whole file such as a journal segment.
 //!
 //! Guarantees: the regions of one descriptor share its failed syncs. Must not know: what the bytes mean.
 

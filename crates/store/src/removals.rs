@@ -1,11 +1,9 @@
 //! What memory has dropped, and the next checkpoint has to remove from the disk.
 
 use crate::chunk_entry::{ChunkBase, Chunks};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use weft_types::{ChunkId, ChunkSize, PgId};
-
-pub(crate) type Removed = BTreeSet<(PgId, ChunkId)>;
 
 #[derive(Clone)]
 pub(crate) struct RemovedReplica {
@@ -19,8 +17,6 @@ pub(crate) struct RemovedReplica {
 pub(crate) struct PendingRemovals {
     /// Oldest first.
     pub replicas: Vec<RemovedReplica>,
-    /// Chunk files that a checkpoint removed before it ended early: the inventory still has them.
-    pub unnoted: Removed,
     /// Chunks that their replica has dropped because they hold nothing.
     pub emptied: BTreeMap<(PgId, ChunkId), (ChunkSize, ChunkBase)>,
 }
@@ -30,8 +26,8 @@ impl PendingRemovals {
         self.replicas.iter().any(|replica| replica.pg == pg)
     }
 
-    pub(crate) fn has_files(&self) -> bool {
-        !self.replicas.is_empty() || !self.emptied.is_empty()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.replicas.is_empty() && self.emptied.is_empty()
     }
 
     /// The chunks of a replica that was removed while a checkpoint changed them.
@@ -42,10 +38,9 @@ impl PendingRemovals {
             .map(|replica| Arc::make_mut(&mut replica.chunks))
     }
 
-    /// A checkpoint that began with so many removed replicas has succeeded. Returns the empty chunks that are gone.
-    pub(crate) fn finish(&mut self, replicas: usize) -> Removed {
+    /// A checkpoint that began with so many removed replicas has succeeded.
+    pub(crate) fn finish(&mut self, replicas: usize) {
         self.replicas.drain(..replicas);
-        self.unnoted.clear();
-        std::mem::take(&mut self.emptied).into_keys().collect()
+        self.emptied.clear();
     }
 }

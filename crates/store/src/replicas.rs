@@ -8,7 +8,8 @@ use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::mutants::{Mutant, planted};
 use crate::removal_archive::RemovalArchive;
-use crate::state::GroupSnapshot;
+use crate::removals::RemovedReplica;
+use crate::state::{DiskState, GroupSnapshot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use weft_types::{ChunkSize, LogPosition, PgId, VolumeId};
@@ -17,7 +18,7 @@ pub(crate) struct Replicas {
     groups: BTreeMap<PgId, Group>,
     volumes: BTreeMap<VolumeId, ChunkSize>,
     last_birth: u64,
-    cuts_above: Option<usize>,
+    cuts_above: usize,
     /// Of the archive of removals on which the state file counts.
     archive_serial: u64,
     /// Where the archive of the running checkpoint ends, by the birth of each replica.
@@ -33,15 +34,20 @@ impl std::ops::Deref for Replicas {
 }
 
 impl Replicas {
-    pub(crate) fn new(volumes: &[(VolumeId, ChunkSize)]) -> Self {
-        Self {
+    /// As the state file has them, without chunks and entries.
+    pub(crate) fn restored(state: &DiskState, cuts_above: usize) -> Result<Self> {
+        let mut replicas = Self {
             groups: BTreeMap::new(),
-            volumes: volumes.iter().copied().collect(),
+            volumes: state.volumes.iter().copied().collect(),
             last_birth: 0,
-            cuts_above: None,
+            cuts_above,
             archive_serial: 0,
             archiving: BTreeMap::new(),
+        };
+        for (pg, snapshot) in &state.groups {
+            replicas.create(*pg, replicas.chunk_size(pg.volume)?, snapshot.clone());
         }
+        Ok(replicas)
     }
 
     pub(crate) fn add_archive(&mut self, archive: RemovalArchive) {
@@ -91,20 +97,17 @@ impl Replicas {
         self.groups.insert(pg, group);
     }
 
-    pub(crate) fn allow_cuts(&mut self, above_chunks: usize) {
-        self.cuts_above = Some(above_chunks);
-        self.groups.values_mut().for_each(|group| group.cuts_above = self.cuts_above);
-    }
-
-    /// For the state file. `None` while they are not allowed.
-    pub(crate) fn cuts(&self) -> Option<BTreeMap<PgId, CutLists>> {
+    /// For the state file.
+    pub(crate) fn cuts(&self) -> BTreeMap<PgId, CutLists> {
         let with_cuts =
             self.groups.values().filter(|group| !group.cuts.lists().is_empty() && !planted(Mutant::StateWithoutCuts));
-        self.cuts_above.map(|_| with_cuts.map(|group| (group.pg, group.cuts.lists().clone())).collect())
+        with_cuts.map(|group| (group.pg, group.cuts.lists().clone())).collect()
     }
 
-    pub(crate) fn remove(&mut self, pg: &PgId) -> Option<Group> {
-        self.groups.remove(pg)
+    /// Returns what the next checkpoint has to remove from the disk.
+    pub(crate) fn remove(&mut self, pg: PgId) -> Option<RemovedReplica> {
+        let group = self.groups.remove(&pg)?;
+        Some(RemovedReplica { pg, birth: group.birth, size: group.chunk_size, chunks: group.chunks })
     }
 
     pub(crate) fn get_mut(&mut self, pg: &PgId) -> Option<&mut Group> {
@@ -124,18 +127,9 @@ impl Replicas {
         self.groups.values().map(|group| group.chunks.len()).sum()
     }
 
-    /// The chunks that have a file of their own.
-    pub(crate) fn chunk_files(&self) -> usize {
-        self.groups.values().map(|group| group.chunks.len() - group.in_slots).sum()
-    }
-
     /// The first lap of the journal with an entry that is not applied.
     pub(crate) fn pinned_lap(&self) -> Option<u64> {
         self.groups.values().filter_map(|group| group.pinned_lap(group.applied)).min()
-    }
-
-    pub(crate) fn inodes_owed(&self) -> u64 {
-        self.groups.values().map(Group::inodes_owed).sum()
     }
 
     pub(crate) fn fills_owed_bytes(&self) -> u64 {

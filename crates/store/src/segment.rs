@@ -1,4 +1,4 @@
-//! A place that holds blocks which no checkpoint has applied: a segment of the journal, an incoming slot or an incoming file.
+//! A place that holds blocks which no checkpoint has applied: a segment of the journal or an incoming slot.
 //!
 //! Must not know: records, and which blocks these are.
 
@@ -16,7 +16,7 @@ pub(crate) const MAX_UNREADABLE: usize = 256;
 /// No lap has this bit.
 pub(crate) const TAG_BIT: u32 = 1 << 31;
 
-/// Names an incoming file in memory, wherever a lap names a segment.
+/// Names an incoming slot in memory, wherever a lap names a segment.
 pub(crate) type Tag = u32;
 
 pub(crate) const fn is_tag(lap: u32) -> bool {

@@ -6,7 +6,6 @@
 use crate::disk::{DirEntry, Disk, Filesystem, OpenMode, Usage};
 use crate::error::is_no_space;
 use crate::mutants::{Mutant, planted};
-use crate::superblock::INCOMING_DIR;
 use rustix::io::Errno;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -48,12 +47,10 @@ pub(crate) struct SharedDisk<D> {
     syncs: Arc<DiskSyncs>,
 }
 
-/// Apart, so that a guest's flush does not queue behind a checkpoint's other syncs.
 #[derive(Default)]
 struct DiskSyncs {
     file_system: Syncs,
-    incoming: Syncs,
-    other_directories: Syncs,
+    directories: Syncs,
 }
 
 impl<D> SharedDisk<D> {
@@ -72,8 +69,7 @@ impl<D: Disk> Disk for SharedDisk<D> {
     type Lock = D::Lock;
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        let syncs = if path == INCOMING_DIR { &self.syncs.incoming } else { &self.syncs.other_directories };
-        syncs.run(|| self.disk.sync_dir(path))
+        self.syncs.directories.run(|| self.disk.sync_dir(path))
     }
 
     fn sync_all(&self) -> io::Result<()> {

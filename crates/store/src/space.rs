@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Space {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// Kept free, and blocks, journalled or filled with zeros, that chunk files have yet to take. Also the bytes for which inodes are lacking.
+    /// Kept free, and blocks, journalled or filled with zeros, that the data files have yet to take. Also the bytes for which inodes are lacking.
     pub reserved_bytes: u64,
 }
 
@@ -32,12 +32,8 @@ pub(crate) struct SpaceLedger {
     usage: Usage,
     /// Appended since `usage` was measured.
     unmeasured_bytes: u64,
-    /// What fills have yet to take in chunk files: exact when `usage` was measured, and with what was appended since.
+    /// What fills have yet to take in the data files: exact when `usage` was measured, and with what was appended since.
     fills_owed_bytes: u64,
-    /// The same for the inodes of new chunks.
-    inodes_owed: u64,
-    /// Chunks take no inodes.
-    pub has_slots: bool,
     /// What the running checkpoint has taken for fills so far: in use, and owed no more.
     fills_taken_bytes: Arc<AtomicU64>,
     /// At or before the first lap with an entry that is not applied. Each report to a primary needs it, and a walk through all replicas would
@@ -56,17 +52,14 @@ impl SpaceLedger {
             usage,
             unmeasured_bytes: 0,
             fills_owed_bytes: 0,
-            inodes_owed: 0,
-            has_slots: false,
             fills_taken_bytes: Arc::default(),
             pinned_lap: None,
         })
     }
 
-    /// Counts again what the journal holds for chunk files.
+    /// Counts again what the journal holds for the data files.
     pub(crate) fn count_unapplied(&mut self, replicas: &Replicas) {
         self.pinned_lap = replicas.pinned_lap();
-        self.inodes_owed = replicas.inodes_owed();
         self.fills_owed_bytes =
             replicas.fills_owed_bytes().saturating_sub(self.fills_taken_bytes.load(Ordering::Acquire));
     }
@@ -78,8 +71,7 @@ impl SpaceLedger {
         Ok(())
     }
 
-    pub(crate) fn note_entry(&mut self, lap: u64, fill_bytes: u64, inodes: u64) {
-        self.inodes_owed += inodes;
+    pub(crate) fn note_entry(&mut self, lap: u64, fill_bytes: u64) {
         self.pinned_lap.get_or_insert(lap);
         self.fills_owed_bytes += fill_bytes;
     }
@@ -102,18 +94,12 @@ impl SpaceLedger {
         self.pinned_lap
     }
 
-    /// What is neither reserved nor owed, however short inodes are.
-    pub(crate) const fn spare_bytes(&self, reserved_bytes: u64) -> u64 {
-        self.usage.free_bytes.saturating_sub(reserved_bytes + self.fills_owed_bytes)
-    }
-
     pub(crate) const fn total_bytes(&self) -> u64 {
         self.usage.total_bytes
     }
 
     pub(crate) fn inodes(&self) -> Option<Inodes> {
-        let owed = if self.has_slots { 0 } else { self.inodes_owed };
-        self.usage.inodes.filter(|_| !planted(Mutant::IgnoreInodes)).map(|inodes| inodes.for_chunks(owed))
+        self.usage.inodes.filter(|_| !planted(Mutant::IgnoreInodes)).map(Inodes::without_reserve)
     }
 
     /// `reserved_bytes`: without the fills.

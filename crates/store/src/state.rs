@@ -117,7 +117,7 @@ pub struct GroupSnapshot {
     pub start: LogPosition,
     pub end: LogPosition,
     pub committed: LogPosition,
-    /// Everything up to here is in chunk files, synced.
+    /// Everything up to here is in the data files, synced.
     pub applied: LogPosition,
     pub history: Vec<LogPosition>,
     pub dedupe: DedupeTable,
@@ -150,12 +150,12 @@ pub struct DiskState {
     pub as_of: JournalPosition,
     pub volumes: Vec<(VolumeId, ChunkSize)>,
     pub groups: Vec<(PgId, GroupSnapshot)>,
-    /// From disk format 5 on it follows the other fields.
+    /// As it was read; it follows the other fields. `None`: the disk has an earlier format.
     #[serde(skip)]
     pub(crate) slots: Option<SlotState>,
-    /// From feature level 22 on they follow `slots`.
+    /// They follow `slots`. A state file of release 0.3.0 may end before them.
     #[serde(skip)]
-    pub(crate) cuts: Option<BTreeMap<PgId, CutLists>>,
+    pub(crate) cuts: BTreeMap<PgId, CutLists>,
 }
 
 /// What the `state` file has of a disk with slots.

@@ -2,39 +2,32 @@
 //!
 //! Responsible for: refusing a foreign, swapped, half-formatted, other-version or failed disk. Guarantees: the
 //! superblock is written last when formatting, so that its presence means a complete disk. Must not know: the journal's
-//! records, chunk files.
+//! records, chunks.
 
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
 use crate::mutants::{Mutant, planted};
 use crate::sealed::{self, FORMAT_VERSION, Seal, Unsealed};
-use crate::state::DiskState;
+use crate::state::{DiskState, SlotState};
 use serde::{Deserialize, Serialize};
 use weft_types::{ClusterId, DiskId, NodeId, codec};
 
 /// Chunks are slots. The state file has this version too, and decides how the disk opens.
 pub(crate) const VERSION_WITH_SLOTS: u32 = 5;
-/// Only a disk whose journal is on another device gets this version.
+/// The first in which a journal may be on another device.
 pub(crate) const VERSION_WITH_EXTERNAL_JOURNAL: u32 = 4;
-/// The data of entries may lie in incoming files. The superblock says so before the first of them.
-pub(crate) const VERSION_WITH_INCOMING: u32 = 3;
-/// Until then. 2: entries may fill blocks. An opening writes the state file anew, so a program that does not know such entries never opens a
-/// disk that may have them.
-const VERSION_WITHOUT_INCOMING: u32 = 2;
-/// The oldest that is understood: it has nothing that version 2 has not.
+/// The oldest that an opening migrates.
 const OLDEST_VERSION: u32 = 1;
 
 pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const FAILED_FILE: &str = "failed";
 pub(crate) const BALLAST_FILE: &str = "ballast";
 pub(crate) const JOURNAL_DIR: &str = "journal";
-pub(crate) const CHUNKS_DIR: &str = "chunks";
-pub(crate) const INCOMING_DIR: &str = "incoming";
 pub(crate) const SUPERBLOCK: Seal =
-    Seal { path: "superblock", magic: *b"WEFTDISK", version: VERSION_WITHOUT_INCOMING, oldest: OLDEST_VERSION };
+    Seal { path: "superblock", magic: *b"WEFTDISK", version: VERSION_WITH_SLOTS, oldest: OLDEST_VERSION };
 pub(crate) const STATE: Seal =
-    Seal { path: "state", magic: *b"WEFTSTAT", version: VERSION_WITHOUT_INCOMING, oldest: OLDEST_VERSION };
+    Seal { path: "state", magic: *b"WEFTSTAT", version: VERSION_WITH_SLOTS, oldest: OLDEST_VERSION };
 
 /// Segments of a journal and bytes of each: no disk was ever formatted outside of these.
 const MIN_SEGMENT_BYTES: u32 = 4 << 10;
@@ -101,7 +94,7 @@ pub(crate) fn raise_version<D: Disk>(disk: &D, superblock: &Superblock, version:
     sealed::write(disk, Seal { version, ..SUPERBLOCK }, superblock)
 }
 
-/// Of a disk with slots. Nothing else ever rewrites its superblock.
+/// Also gives the superblock of a migrated disk its version and its second copy.
 pub(crate) fn repair_copies<D: Disk>(disk: &D, superblock: &Superblock) -> Result<()> {
     if sealed::has_both_copies(disk, SUPERBLOCK) {
         return Ok(());
@@ -148,19 +141,17 @@ pub(crate) fn with_ballast<D: Disk>(disk: &D, config: &StoreConfig, write: impl 
         written => return written.map(|()| false),
     }
     release_ballast(disk, 0)?;
-    with_ballast_inode(disk, 0, write)?;
+    with_ballast_inode(disk, write)?;
     if let Err(error) = create_ballast(disk, kept_for_opening(config.ballast_bytes)) {
         tracing::warn!(%error, "nothing could be kept of the ballast for the next opening");
     }
     Ok(true)
 }
 
-/// Replaces a file, which needs a second inode until the rename. If the disk has none, the ballast is removed for that time, and comes back with
-/// `keep_bytes`.
-pub(crate) fn with_ballast_inode<D: Disk>(disk: &D, keep_bytes: u64, replace: impl Fn() -> Result<()>) -> Result<()> {
+/// Replaces a file, which needs a second inode until the rename. If the disk has none, the empty ballast is removed for that time.
+fn with_ballast_inode<D: Disk>(disk: &D, replace: impl Fn() -> Result<()>) -> Result<()> {
     // XFS counts inodes as free that its fragmented free space cannot hold. An empty ballast can be given up on suspicion.
-    let may_help =
-        || disk.usage().is_ok_and(|usage| usage.inodes.is_some_and(|inodes| inodes.free == 0 || keep_bytes == 0));
+    let may_help = || disk.usage().is_ok_and(|usage| usage.inodes.is_some());
     let full = match replace() {
         Err(error) if error.is_no_space() && may_help() && !planted(Mutant::BallastKeepsInode) => error,
         replaced => return replaced,
@@ -168,7 +159,7 @@ pub(crate) fn with_ballast_inode<D: Disk>(disk: &D, keep_bytes: u64, replace: im
     disk.remove(BALLAST_FILE).map_err(|_| full)?;
     disk.sync_all().during("syncing the disk")?;
     let replaced = replace();
-    if let Err(error) = create_ballast(disk, keep_bytes).and_then(|()| disk.sync_dir("").during(BALLAST_FILE)) {
+    if let Err(error) = create_ballast(disk, 0).and_then(|()| disk.sync_dir("").during(BALLAST_FILE)) {
         tracing::warn!(%error, "the ballast could not be restored yet");
     }
     replaced
@@ -205,19 +196,14 @@ pub(crate) fn read_superblock<D: Disk>(disk: &D) -> Result<Superblock> {
     }
 }
 
-pub(crate) fn write_state<D: Disk>(disk: &D, state: &DiskState) -> Result<()> {
-    let with_slots = Seal { version: VERSION_WITH_SLOTS, ..STATE };
-    match (&state.slots, &state.cuts) {
-        (Some(slots), Some(cuts)) => sealed::write(disk, with_slots, &(state, slots, cuts)),
-        (Some(slots), None) => sealed::write(disk, with_slots, &(state, slots)),
-        (None, _) => sealed::write(disk, STATE, state),
-    }
+pub(crate) fn write_state<D: Disk>(disk: &D, state: &DiskState, slots: SlotState) -> Result<()> {
+    sealed::write(disk, STATE, &(state, slots, &state.cuts))
 }
 
 pub(crate) fn read_state<D: Disk>(disk: &D) -> Result<DiskState> {
     let decode = |version: u32, body: &[u8]| match version {
         VERSION_WITH_SLOTS.. => codec::decode(body)
-            .map(|(state, slots, cuts)| DiskState { slots: Some(slots), cuts: Some(cuts), ..state })
+            .map(|(state, slots, cuts)| DiskState { slots: Some(slots), cuts, ..state })
             .or_else(|_| codec::decode(body).map(|(state, slots)| DiskState { slots: Some(slots), ..state })),
         _ => codec::decode(body),
     };

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use weft_store::RealDisk;
-use weft_store::inspect::ChunkFiles;
+use weft_store::inspect::StoredChunks;
 use weft_tests::cluster::Cluster;
 use weft_types::{ChunkId, PgId};
 
@@ -38,14 +38,14 @@ impl StoredChunk {
 
 /// As of the disk's last checkpoint, in the order of groups and chunks.
 pub fn chunks_in(disk: &Path) -> Vec<StoredChunk> {
-    let files = ChunkFiles::of(&RealDisk::new(disk).unwrap()).unwrap();
+    let files = StoredChunks::of(&RealDisk::new(disk).unwrap()).unwrap();
     let locate = |(pg, id)| {
         let location = files.locate(pg, id)?;
         let (file, page_offsets) =
             (disk.join(location.blocks.path), location.hashes.iter().map(|page| page.offset_bytes).collect());
         Some(StoredChunk { pg, id, file, offset_bytes: location.blocks.offset_bytes, page_offsets })
     };
-    files.chunks().unwrap().into_iter().filter_map(locate).collect()
+    files.chunks().into_iter().filter_map(locate).collect()
 }
 
 pub fn chunks_of_node(cluster: &Cluster, node: u64) -> Vec<StoredChunk> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While, units};
 use weft_store::RealDisk;
-use weft_store::inspect::{self, ChunkDescription, ChunkFiles};
+use weft_store::inspect::{self, ChunkDescription, StoredChunks};
 use weft_types::{ChunkId, ChunkIndex, ObjectId, PgId, VolumeId};
 
 /// A running node changes chunks after the index was read, so those that look damaged are checked again.
@@ -118,17 +118,17 @@ struct ChunkShown {
 
 impl ChunkShown {
     fn bad_blocks(&self) -> usize {
-        self.file.trailer.as_ref().map_or(0, |trailer| trailer.bad_blocks.len())
+        self.file.entry.as_ref().map_or(0, |entry| entry.bad_blocks.len())
     }
 }
 
 fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
     let disk = open(&arguments.directory)?;
-    let read_index = || ChunkFiles::of(&disk).doing(format!("find the chunks in {}", arguments.directory.display()));
+    let read_index = || StoredChunks::of(&disk).doing(format!("find the chunks in {}", arguments.directory.display()));
     let mut files = read_index()?;
     let all = match (arguments.group, arguments.chunk) {
         (Some(pg), Some(chunk)) => vec![(pg, chunk)],
-        _ => files.chunks().doing(format!("list the chunks in {}", arguments.directory.display()))?,
+        _ => files.chunks(),
     };
     let (progress, mut bad, mut lost) = (ProgressBar::new(all.len() as u64), 0, 0);
     let check = |page: &[(PgId, ChunkId)]| -> Outcome<Vec<ChunkShown>> {
@@ -166,10 +166,10 @@ fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
 }
 
 fn version(file: &ChunkDescription) -> String {
-    match &file.trailer {
+    match &file.entry {
         None => "hashes lost".to_owned(),
-        Some(trailer) if file.newest_is_lost => format!("{}, hashes lost", trailer.version),
-        Some(trailer) => trailer.version.to_string(),
+        Some(entry) if file.newest_is_lost => format!("{}, hashes lost", entry.version),
+        Some(entry) => entry.version.to_string(),
     }
 }
 
@@ -177,13 +177,13 @@ fn describe_chunks(shown: &[ChunkShown]) -> String {
     let mut table =
         Listing::new(&["group", "chunk", "version", ">end", ">blocks", ">bad", "file", ">offset"], "no chunks");
     for chunk in shown {
-        let trailer = chunk.file.trailer.as_ref();
+        let entry = chunk.file.entry.as_ref();
         table.row([
             chunk.pg.to_string(),
             chunk.chunk.to_string(),
             version(&chunk.file),
-            trailer.map_or_else(String::new, |t| units::bytes(t.end_bytes.into())),
-            trailer.map_or_else(String::new, |t| t.present_blocks.to_string()),
+            entry.map_or_else(String::new, |t| units::bytes(t.end_bytes.into())),
+            entry.map_or_else(String::new, |t| t.present_blocks.to_string()),
             chunk.bad_blocks().to_string(),
             chunk.file.path.clone(),
             chunk.file.location.blocks.offset_bytes.to_string(),
@@ -191,7 +191,7 @@ fn describe_chunks(shown: &[ChunkShown]) -> String {
     }
     let mut text = table.finish();
     for chunk in shown.iter().filter(|chunk| chunk.bad_blocks() > 0) {
-        let bad = chunk.file.trailer.iter().flat_map(|t| &t.bad_blocks).map(ToString::to_string);
+        let bad = chunk.file.entry.iter().flat_map(|t| &t.bad_blocks).map(ToString::to_string);
         text.push_str(&format!("\nbad blocks of chunk {}: {}", chunk.chunk, bad.collect::<Vec<_>>().join(", ")));
     }
     text

@@ -150,11 +150,11 @@ fn strike(world: &mut World, id: NodeId, Pair(fault, work): Pair) -> bool {
 fn lose_files(world: &mut World, id: NodeId, chunks: &[ChunkId]) -> bool {
     let node = world.cluster.node(id).filter(|_| world.cluster.is_damaged(id));
     let Some(medium) = node.map(|node| node.medium.clone()) else { return false };
-    let Ok(files) = inspect::ChunkFiles::of(medium.disk()) else { return false };
+    let Ok(files) = inspect::StoredChunks::of(medium.disk()) else { return false };
     let is_lost = |(pg, chunk): &(_, ChunkId)| {
         chunks.contains(chunk) && files.locate(*pg, *chunk).is_some_and(|location| medium.remove(&location.blocks.path))
     };
-    let lost: Vec<ChunkId> = files.chunks().into_iter().flatten().filter(is_lost).map(|(_, chunk)| chunk).collect();
+    let lost: Vec<ChunkId> = files.chunks().into_iter().filter(is_lost).map(|(_, chunk)| chunk).collect();
     pairs::chunks_hit(world, id, table::Fault::LostFile, |hit| lost.contains(hit));
     !lost.is_empty()
 }

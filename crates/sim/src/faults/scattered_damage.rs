@@ -6,7 +6,7 @@ use crate::cluster::node::medium::Medium;
 use crate::workloads::{BLOCKS, CHUNK_BYTES, FIRST_OBJECT, REGISTER_OBJECTS};
 use crate::world::World;
 use weft_store::fault::Random;
-use weft_store::inspect::ChunkFiles;
+use weft_store::inspect::StoredChunks;
 use weft_store::{ChunkLocation, FileRange, StoreConfig};
 use weft_types::{BLOCK_SIZE, ChunkId};
 
@@ -56,10 +56,10 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
         let mut replicas_without_pages = 0;
         for (replica, (_, id)) in members.iter().enumerate() {
             let Some(disk) = world.cluster.node(*id).map(|node| node.medium.clone()) else { continue };
-            let Ok(files) = ChunkFiles::of(disk.disk()) else { continue };
+            let Ok(files) = StoredChunks::of(disk.disk()) else { continue };
             world.cluster.mark_damaged(*id);
             let mut lost_pages = 0;
-            for (pg, chunk) in files.chunks().unwrap_or_default().into_iter().filter(|(pg, _)| *pg == record.pg) {
+            for (pg, chunk) in files.chunks().into_iter().filter(|(pg, _)| *pg == record.pg) {
                 let Some(location) = files.locate(pg, chunk) else { continue };
                 let keepers = Keepers::of(layout, chunk, members.len());
                 world.report.add("scattered bad blocks", hit_blocks(&disk, &location, &keepers, replica, &mut random));

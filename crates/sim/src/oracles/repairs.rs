@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster::node::{Process, SimNode};
 use crate::failure::Oracle;
 use crate::world::{SECOND, World};
-use weft_store::inspect::ChunkFiles;
+use weft_store::inspect::StoredChunks;
 use weft_types::{BlockState, ChunkId, PgId};
 
 /// Several rounds of the scrub, and the checkpoint that writes the repairs.
@@ -39,13 +39,13 @@ fn check_all_whole(cluster: &Cluster) -> Result<(), String> {
     }
     for node in cluster.nodes() {
         let unreadable = |error| format!("the disk of node {} cannot be examined: {error}", node.id);
-        let files = ChunkFiles::of(&node.disk).map_err(unreadable)?;
-        for (pg, chunk) in files.chunks().map_err(unreadable)? {
+        let files = StoredChunks::of(&node.disk).map_err(unreadable)?;
+        for (pg, chunk) in files.chunks() {
             let Some(found) = files.describe(pg, chunk).map_err(unreadable)? else { continue };
             if found.length == 0 && has_only_holes(node, pg, chunk) {
                 continue;
             }
-            let bad_blocks = found.trailer.map(|trailer| trailer.bad_blocks).unwrap_or_default();
+            let bad_blocks = found.entry.map(|entry| entry.bad_blocks).unwrap_or_default();
             if found.newest_is_lost || !bad_blocks.is_empty() {
                 let what =
                     if found.newest_is_lost { "lost hashes".to_owned() } else { format!("bad blocks {bad_blocks:?}") };

@@ -16,6 +16,6 @@ pub use first_change::first_change;
 pub use forgery::forge_block;
 pub use platter::{Platter, Survivors};
 pub use recording_disk::{Inode, Names, Operation, RecordingDisk, RecordingFile};
-pub use sim_disk::{Cached, Fate, PowerLoss, SimDisk, SimFile, SimLock};
+pub use sim_disk::{Cached, PowerLoss, SimDisk, SimFile, SimLock};
 pub use volatile_disk::{VolatileDisk, VolatileFile};
 pub use weft_types::random::Random;

@@ -30,14 +30,6 @@ const MAX_VERSIONS: usize = 4;
 
 type Sector = [u8; SECTOR];
 
-/// What may happen to a name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    Removed,
-    /// Another file has it now, also when it had gone since the last sync.
-    Replaced,
-}
-
 /// What a power loss does to sectors and names that were not synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PowerLoss {
@@ -92,12 +84,11 @@ struct Sim {
     /// Of the one descriptor on which all clones call syncfs.
     cursor: Cursor,
     pretends_to_sync: bool,
+    cannot_punch: bool,
     order_of_names: Order,
     ops: u64,
     power_off_at: Option<u64>,
     power_off_at_names: bool,
-    /// The power fails when this has happened to a file below this directory, for good. And whether it has happened.
-    power_off_when: Option<(Fate, String, bool)>,
     off: bool,
     cold: bool,
     unreadable: BTreeSet<(u64, u64)>,
@@ -143,7 +134,6 @@ impl SimDisk {
         sim.off = false;
         sim.power_off_at = None;
         sim.power_off_at_names = false;
-        sim.power_off_when = None;
         sim.fail_syncs = 0;
         sim.boot += 1;
         sim.locks.clear();
@@ -166,12 +156,6 @@ impl SimDisk {
     pub fn power_off_after(&self, n: u64) {
         let mut sim = lock(&self.sim);
         (sim.power_off_at, sim.power_off_at_names) = (Some(sim.ops + n), false);
-        sim.power_off_when = None;
-    }
-
-    /// Lets the power fail at the first change after this has happened to a file below this directory, and is durable.
-    pub fn power_off_when(&self, fate: Fate, dir: &str) {
-        lock(&self.sim).power_off_when = Some((fate, format!("{dir}/"), false));
     }
 
     /// Lets the power fail at the next sync of a directory in which names have changed since its last one.
@@ -214,6 +198,11 @@ impl SimDisk {
     /// From now on syncs of files succeed and make nothing durable: a bug planted on purpose.
     pub fn pretend_to_sync(&self) {
         lock(&self.sim).pretends_to_sync = true;
+    }
+
+    /// From now on a punch does nothing, as on a file system without that call.
+    pub fn refuse_punches(&self) {
+        lock(&self.sim).cannot_punch = true;
     }
 
     /// A file that has lost its name can be read for as long as it is open, as on Linux. Call it before any file is open.
@@ -327,16 +316,7 @@ impl Sim {
         if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    fn befalls(&mut self, what: Fate, path: &str) {
-        if let Some((fate, dir, happened)) = &mut self.power_off_when {
-            *happened |= *fate == what && path.starts_with(dir.as_str());
-        }
-    }
-
     fn sync_names(&mut self) {
-        if self.power_off_when.take_if(|(.., happened)| *happened).is_some() {
-            self.power_off_at = Some(self.ops + 1);
-        }
         self.changes.clear();
         self.durable_names.clone_from(&self.names);
         self.drop_unreachable();
@@ -566,11 +546,7 @@ impl Disk for SimDisk {
         self.with(|sim| {
             sim.change()?;
             let inode = sim.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
-            let removes = |change: &NameChange| matches!(change, NameChange::Unlink { path } if path == to);
-            let replaces = sim.names.insert(to.to_owned(), inode).is_some() || sim.changes.iter().any(removes);
-            if replaces {
-                sim.befalls(Fate::Replaced, to);
-            }
+            sim.names.insert(to.to_owned(), inode);
             sim.changes.push(NameChange::Rename { from: from.to_owned(), to: to.to_owned() });
             Ok(())
         })
@@ -581,7 +557,6 @@ impl Disk for SimDisk {
             sim.change()?;
             sim.names.remove(path).ok_or(io::ErrorKind::NotFound)?;
             sim.changes.push(NameChange::Unlink { path: path.to_owned() });
-            sim.befalls(Fate::Removed, path);
             Ok(())
         })
     }
@@ -833,6 +808,9 @@ impl DiskFile for SimFile {
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        if !self.can_punch() {
+            return Ok(());
+        }
         // Page by page: a file system frees a range in several transactions, and the power may fail between them.
         (offset..offset + length).step_by(PAGE).try_for_each(|from| {
             self.with_change(
@@ -845,6 +823,10 @@ impl DiskFile for SimFile {
                 },
             )
         })
+    }
+
+    fn can_punch(&self) -> bool {
+        !lock(&self.sim).cannot_punch
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {

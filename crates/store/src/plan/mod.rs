@@ -1,4 +1,4 @@
-//! What one checkpoint has to apply, in any disk format: the committed entries, sorted by chunk.
+//! What one checkpoint has to apply: the committed entries, sorted by chunk.
 //!
 //! Guarantees: a job reads the store's chunks through shared maps, which the owner does not change while the job runs. Must not know: how chunks
 //! are stored.
@@ -53,8 +53,6 @@ pub(crate) struct GroupPlan<D: Disk> {
     pub applied: LogPosition,
     pub entries: Vec<PlannedEntry<D>>,
     pub chunks: Arc<Chunks>,
-    /// How many of them have a file of their own.
-    pub chunk_files: usize,
     /// Also those of entries that a later checkpoint applies.
     pub cuts: CutLists,
 }
@@ -73,7 +71,7 @@ pub(crate) struct ChunkWork<D: Disk> {
     /// `None`: it is not stored yet.
     pub base: Option<ChunkBase>,
     pub ops: Vec<Op<D>>,
-    /// The incoming slots or files of its writes.
+    /// The incoming slots of its writes.
     pub incoming: BTreeSet<Tag>,
 }
 
@@ -129,7 +127,7 @@ impl<D: Disk> Plan<D> {
         let (most, mut lowest) = (self.config.dead_chunks_per_checkpoint, BinaryHeap::new());
         for (at, group) in self.groups.iter().enumerate() {
             for (chunk, base) in group.dead_chunks().take(most.saturating_mul(DEAD_CANDIDATES_PER_REMOVAL)) {
-                let candidate = (group.pg.volume, base.home.slot().map(|slot| slot.0), at, *chunk);
+                let candidate = (group.pg.volume, base.home.slot, at, *chunk);
                 if lowest.len() < most {
                     lowest.push(candidate);
                 } else if let Some(mut highest) = lowest.peek_mut().filter(|highest| candidate < **highest) {
@@ -153,7 +151,7 @@ impl<D: Disk> Plan<D> {
             Effect::Nothing => {}
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
                 let incoming = planned.entry.incoming.and_then(|tag| self.incoming.get(&tag));
-                let segment = Arc::clone(incoming.map_or(&planned.segment, |offered| &offered.file.segment));
+                let segment = Arc::clone(incoming.map_or(&planned.segment, |offered| &offered.segment));
                 let data_offset = planned.entry.data_offset();
                 let first = range.first.0;
                 put(chunk, Op::Write { position, first, hashes, end_bytes, generation, segment, data_offset });
@@ -219,9 +217,9 @@ impl<D: Disk> GroupPlan<D> {
     }
 }
 
-/// Whether an incoming slot or file can become the chunk's: all its blocks are wanted as they are, and none of the old ones is.
+/// Whether an incoming slot can become the chunk's: all its blocks are wanted as they are, and none of the old ones is.
 pub(crate) fn can_adopt<D: Disk>(next: &NextChunk<D>, offered: &Offered<D>) -> bool {
-    let wanted = next.sources.values().filter(|(segment, _)| Arc::ptr_eq(segment, &offered.file.segment));
+    let wanted = next.sources.values().filter(|(segment, _)| Arc::ptr_eq(segment, &offered.segment));
     offered.is_spent
         && offered.blocks == Some(wanted.count())
         && (next.fresh || next.needs_nothing_old() || planted(Mutant::AdoptPart))

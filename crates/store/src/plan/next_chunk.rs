@@ -1,10 +1,11 @@
-//! One chunk on its way to its next version: what the entries of a checkpoint come to, and writing that into its slot or file.
+//! One chunk on its way to its next version: what the entries of a checkpoint come to, and writing that into its slot.
 //!
 //! Guarantees: a block is written once, with its last content. Must not know: names of files, and syncs.
 
 use crate::damage::{Damage, UncopiedBlock};
 use crate::disk::Disk;
 use crate::error::is_device_failure;
+use crate::mutants::{Mutant, planted};
 use crate::overlay::Summary;
 use crate::region::Region;
 use crate::segment::Segment;
@@ -106,9 +107,7 @@ pub(crate) struct NextChunk<D: Disk> {
     pub filled: BTreeSet<u16>,
     /// Blocks that have become zeros and were present: their space is there, or comes with the zeros as with other data.
     zeroed: BTreeSet<u16>,
-    /// Nothing else happened to it.
-    pub only_filled: bool,
-    /// The old file's contents do not count: a new file replaces it.
+    /// The old slot's contents do not count.
     pub fresh: bool,
 }
 
@@ -123,13 +122,11 @@ impl<D: Disk> NextChunk<D> {
             punched: BTreeSet::new(),
             filled: BTreeSet::new(),
             zeroed: BTreeSet::new(),
-            only_filled: true,
             fresh: !summary.exists,
         }
     }
 
     pub(crate) fn apply(&mut self, op: Op<D>) {
-        self.only_filled &= matches!(op, Op::Fill { .. });
         match op {
             Op::Write { position, first, hashes, end_bytes, generation, segment, data_offset } => {
                 for (at, hash) in hashes.into_iter().enumerate() {
@@ -164,7 +161,8 @@ impl<D: Disk> NextChunk<D> {
             }
             Op::Fill { position, from, to, generation, present } => {
                 self.fill(from, to, present);
-                self.summary.fill(position, generation);
+                let version = if planted(Mutant::FillIsNoChange) { self.summary.version } else { position };
+                self.summary.fill(version, generation);
             }
             Op::Cover { position, from, to, generation } => {
                 self.clear(from, to);
@@ -217,7 +215,7 @@ impl<D: Disk> NextChunk<D> {
         (0..).zip(&self.hashes).all(|(block, state)| !state.may_hold_data() || is_new(block))
     }
 
-    /// This file replaces the old one, and has its own blocks already.
+    /// This incoming slot replaces the old one, and has its own blocks already.
     pub(crate) fn begin_in(&mut self, file: &Arc<Segment<D::File>>) {
         self.fresh = true;
         self.sources.retain(|_, (segment, _)| !Arc::ptr_eq(segment, file));
@@ -230,7 +228,7 @@ impl<D: Disk> NextChunk<D> {
 
     pub(crate) fn write(&self, file: &Region<D::File>, damage: &Damage) -> io::Result<()> {
         // Before the hashes that call them present: a block that is present never needs room again.
-        for (first, count) in runs(&self.filled) {
+        for (first, count) in runs(&self.filled).into_iter().filter(|_| !planted(Mutant::FillTakesNoRoom)) {
             let (offset, length) = (u64::from(first) * BLOCK_SIZE as u64, u64::from(count) * BLOCK_SIZE as u64);
             file.zero(offset, length)?;
         }

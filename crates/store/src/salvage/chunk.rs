@@ -4,11 +4,10 @@
 
 use super::logs::Place;
 use super::{Replica, SalvagedDisk};
-use crate::chunk_entry::{ChunkBase, Home, PageRef, Slot};
+use crate::chunk_entry::{ChunkBase, PageRef, Slot};
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::files::chunk_file::{Trailer, chunk_path};
-use crate::incoming::path_of;
 use crate::layout::{ChunkKey, HASH_BYTES, PAGE_BYTES, bytes_of_blocks, page_offset};
+use crate::migrate;
 use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::slots::{Page, state_in};
 use std::ops::Range;
@@ -61,7 +60,10 @@ impl<D: Disk> SalvagedDisk<D> {
             (group.chunk_size, group.base(chunk).cloned(), group.overlay.get(&chunk).cloned())
         };
         let key = ChunkKey { pg, chunk, size };
-        let stored = self.open_blocks(key, base.as_ref().and_then(|base| base.home.slot()));
+        let stored = match &base {
+            Some(base) if !self.old.has(key) => self.open_slot(key, base.home.slot),
+            _ => migrate::open_blocks(&self.disk, key).ok().map(|file| (file, 0)),
+        };
         let mut copy = ChunkCopy { disk: self, key, overlay, stored, blocks: Vec::new() };
         copy.blocks = base.map_or_else(|| vec![Block::Absent; size.blocks().into()], |base| copy.stored_blocks(&base));
         for (block, number) in copy.blocks.iter_mut().zip(0..) {
@@ -76,21 +78,16 @@ impl<D: Disk> SalvagedDisk<D> {
         Some(copy)
     }
 
-    fn open_blocks(&self, key: ChunkKey, slot: Option<Slot>) -> Option<(D::File, u64)> {
-        let place = slot.map(|slot| self.geometry.place(key.pg.volume, key.size, slot));
-        let path = place.map_or_else(|| chunk_path(key.pg, key.chunk), |place| place.file.path());
-        Some((self.disk.open(&path, OpenMode::ReadOnly).ok()?, place.map_or(0, |place| place.offset_bytes)))
+    fn open_slot(&self, key: ChunkKey, slot: Slot) -> Option<(D::File, u64)> {
+        let place = self.geometry.place(key.pg.volume, key.size, slot);
+        Some((self.disk.open(&place.file.path(), OpenMode::ReadOnly).ok()?, place.offset_bytes))
     }
 
     pub(super) fn read_journalled(&self, key: ChunkKey, place: u32, offset: u32, bytes: &mut [u8]) -> Option<()> {
         let (file, start) = match *self.places.get(place as usize)? {
             Place::Journal { lap } => return self.journal.segment(lap)?.read_exact_at(bytes, offset.into()).ok(),
-            Place::Slot(slot) => self.open_blocks(key, Some(slot?))?,
-            Place::IncomingFile(number) => {
-                let own = self.disk.open(&path_of(number), OpenMode::ReadOnly).ok().map(|file| (file, 0));
-                // A checkpoint may have given the file its chunk's name.
-                own.or_else(|| self.open_blocks(key, None))?
-            }
+            Place::Slot(slot) => self.open_slot(key, slot?)?,
+            Place::Unmigrated(number) => (migrate::open_incoming_blocks(&self.disk, key, number)?, 0),
         };
         file.read_exact_at(bytes, start + u64::from(offset)).ok()
     }
@@ -126,14 +123,10 @@ impl<D: Disk> ChunkCopy<'_, D> {
     }
 
     fn stored_blocks(&self, base: &ChunkBase) -> Vec<Block> {
-        let ChunkKey { pg, chunk, size } = self.key;
-        if let Home::File(known) = base.home {
-            let trailer = self.stored.as_ref().and_then(|(file, _)| Trailer::read_readable(file, pg, chunk, size));
-            let trailer = trailer.filter(|trailer| !trailer.mark.is_behind(known));
-            let block_of = |block| trailer.as_ref().map_or(Block::Unknown, |trailer| trailer.state(block).into());
-            return (0..size.blocks()).map(block_of).collect();
+        if let Some(states) = self.disk.old.salvage_hashes(&self.disk.disk, self.key) {
+            return states.into_iter().map(Block::from).collect();
         }
-        let (paging, mut blocks) = (self.disk.geometry.paging(size), Vec::new());
+        let (paging, mut blocks) = (self.disk.geometry.paging(self.key.size), Vec::new());
         for index in 0..paging.pages {
             let (page, own) = (base.home.page(index), paging.blocks_of(index));
             let hashes = page.is_stored().then(|| self.read_page(page).or_else(|| self.remake_page(page, own.clone())));

@@ -24,7 +24,8 @@ pub(super) enum Place {
     Journal {
         lap: u64,
     },
-    IncomingFile(u64),
+    /// The number that the record of an earlier disk format has.
+    Unmigrated(u64),
     /// `None`: the record has lost the number.
     Slot(Option<Slot>),
 }
@@ -102,7 +103,7 @@ impl<D: Disk> SalvagedDisk<D> {
             };
             let mut group = Group::new(pg, 0, size, log.snapshot);
             group.set_chunks(chunks);
-            let lists = cuts.as_ref().and_then(|all| all.get(&pg)).filter(|_| !log.is_new);
+            let lists = cuts.get(&pg).filter(|_| !log.is_new);
             group.cuts = Cuts::restored(lists.cloned().unwrap_or_default(), group.applied, &group.chunks);
             archive.groups.remove(&pg).filter(|_| !log.is_new).into_iter().for_each(|old| group.add_archived(old));
             for (header, entry) in log.entries.into_values() {
@@ -117,7 +118,7 @@ impl<D: Disk> SalvagedDisk<D> {
     fn entry_of(&mut self, record: &Record) -> Option<(EntryHeader, EntryRef)> {
         let place = match record.header.kind {
             Kind::Entry | Kind::EntryAgain => Place::Journal { lap: record.at.lap },
-            Kind::DirectEntry => Place::IncomingFile(le64(&record.data, 0)),
+            Kind::DirectEntry => Place::Unmigrated(le64(&record.data, 0)),
             Kind::SlotEntry => Place::Slot(slot_in(&record.body, &record.data)),
             _ => return None,
         };

@@ -17,6 +17,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::error::StoreError;
 use crate::group::Group;
 use crate::layout::HASHES_FILE;
+use crate::migrate::OldChunks;
 pub use crate::overlay::Summary;
 use crate::state::{RemovedChunks, ReplicaState};
 use crate::superblock;
@@ -78,6 +79,7 @@ pub struct SalvagedDisk<D: Disk> {
     /// What is wrong with the disk as a whole, in sentences.
     pub troubles: Vec<String>,
     geometry: Geometry,
+    old: OldChunks,
     hashes: Option<D::File>,
     journal: records::Records<D>,
     /// The laps of all overlays are indexes into this.
@@ -104,7 +106,7 @@ impl<D: Disk> SalvagedDisk<D> {
         let state = superblock::read_state(disk).map_err(|error| lost("state", error)).ok();
         let mut journal = records::Records::find(disk, identity, hints, &mut troubles);
         let records = journal.read(state.as_ref(), &mut troubles);
-        let stored = stored::Stored::read(disk, state.as_ref(), hints, (&records, journal.salt), &mut troubles);
+        let mut stored = stored::Stored::read(disk, state.as_ref(), hints, (&records, journal.salt), &mut troubles);
         if identity.is_none() && state.is_none() && records.is_empty() && stored.groups.is_empty() {
             return None;
         }
@@ -118,6 +120,7 @@ impl<D: Disk> SalvagedDisk<D> {
             disk: disk.clone(),
             troubles,
             geometry: stored.geometry,
+            old: std::mem::take(&mut stored.old),
             hashes: disk.open(HASHES_FILE, OpenMode::ReadOnly).ok(),
             journal,
             places: Vec::new(),

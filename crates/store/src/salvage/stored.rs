@@ -1,28 +1,26 @@
-//! Lists the chunks that checkpoints have stored on a damaged disk: from its index, or from the names of its chunk files.
+//! Lists the chunks that checkpoints have stored on a damaged disk.
 //!
-//! Guarantees: a chunk whose trailer or file is known to be lost is listed as damaged, never left out.
+//! Guarantees: a chunk whose hashes or blocks are known to be lost is listed as damaged, never left out.
 
 use super::Hints;
 use super::records::{Record, Records};
 use crate::chunk_entry::Chunks;
 use crate::config::Geometry;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::files::chunk_file::{Trailer, chunk_path, parse_group_name};
-use crate::files::inventory::Contents;
-use crate::files::survey::{Survey, list_chunks};
 use crate::layout::{DATA_DIR, DataFileId, HASH_BYTES, PAGE_BYTES};
+use crate::migrate::{IndexChains, OldChunks};
 use crate::record::Kind;
-use crate::slots::{Index, IndexChains};
 use crate::state::{DiskState, SlotState};
-use crate::superblock::{self, CHUNKS_DIR};
+use crate::superblock;
 use std::collections::BTreeMap;
-use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, PgId, VolumeId, codec};
+use weft_types::{BLOCK_SIZE, ChunkSize, PgId, VolumeId, codec};
 
 pub(super) struct Stored {
     pub groups: BTreeMap<PgId, Chunks>,
     pub chunk_sizes: BTreeMap<VolumeId, ChunkSize>,
     pub geometry: Geometry,
     pub is_whole: bool,
+    pub old: OldChunks,
 }
 
 impl Stored {
@@ -38,24 +36,26 @@ impl Stored {
         chunk_sizes.extend(registered.filter_map(|record| codec::decode::<(VolumeId, ChunkSize)>(&record.body).ok()));
         chunk_sizes.extend(state.iter().flat_map(|state| state.volumes.iter().copied()));
         let slots = state.and_then(|state| state.slots);
-        let geometry = slots.map_or(hints.geometry, |slots| slots.geometry);
-        let mut stored = Self { groups: BTreeMap::new(), chunk_sizes, geometry, is_whole: true };
-        match slots.map(|slots| Index::load(disk, slots)) {
+        let geometry = slots.map_or_else(|| guess_geometry(disk, hints.geometry), |slots| slots.geometry);
+        let mut stored =
+            Self { groups: BTreeMap::new(), chunk_sizes, geometry, is_whole: true, old: OldChunks::default() };
+        match slots.map(|slots| stored.old.load_index(disk, slots)) {
             Some(Ok((_, groups))) => stored.groups = groups,
             Some(Err(_)) => {
                 troubles.push("both copies of its index are missing or damaged; keep the disk as it is".to_owned());
-                stored.groups = IndexChains::find(disk, slots.map(|slots| slots.index.newest)).entries();
+                stored.groups = stored.old.entries_of(&IndexChains::find(disk, slots.map(|slots| slots.index.newest)));
                 stored.is_whole = false;
             }
             None if state.is_none() && disk.list(DATA_DIR).is_ok() => {
                 let chains = IndexChains::find(disk, None);
-                (stored.groups, stored.is_whole) = (chains.entries(), chains.is_one() || has_no_data(disk));
+                (stored.groups, stored.is_whole) =
+                    (stored.old.entries_of(&chains), chains.is_one() || has_no_data(disk));
                 troubles.extend((!stored.is_whole).then(|| "its index is incomplete, or in several parts".to_owned()));
             }
             None => {
-                let noted = salt.and_then(|salt| Contents::read(disk, salt).ok()).unwrap_or_default();
-                let is_current = state.is_some_and(|state| noted.is_complete(state.as_of));
-                stored.list_files(disk, &noted, is_current, troubles);
+                let (as_of, known_troubles) = (state.map(|state| state.as_of), troubles.len());
+                stored.groups = stored.old.find_without_index(disk, (salt, as_of), &mut stored.chunk_sizes, troubles);
+                stored.is_whole = troubles.len() == known_troubles;
             }
         }
         for (pg, chunks) in &stored.groups {
@@ -65,42 +65,17 @@ impl Stored {
         }
         stored
     }
-
-    fn list_files<D: Disk>(&mut self, disk: &D, noted: &Contents, is_current: bool, troubles: &mut Vec<String>) {
-        let mut failed = |what: &str, error: std::io::Error| {
-            troubles.push(format!("{what} cannot be listed: {error}"));
-            self.is_whole = false;
-        };
-        let directories = disk.list(CHUNKS_DIR).map_err(|error| failed(CHUNKS_DIR, error)).unwrap_or_default();
-        let mut listed = BTreeMap::<PgId, Vec<ChunkId>>::new();
-        for (pg, dir) in directories.iter().filter_map(|dir| Some((parse_group_name(&dir.name)?, &dir.name))) {
-            let chunks = list_chunks(disk, &mut Survey { pg, ..Survey::default() });
-            listed.insert(pg, chunks.map_err(|error| failed(dir, error)).unwrap_or_default());
-        }
-        for (pg, notes) in noted.notes.iter().filter(|_| is_current) {
-            listed.entry(*pg).or_default().extend(notes.iter().map(|note| note.chunk));
-        }
-        for (pg, mut chunks) in listed {
-            chunks.sort_unstable();
-            chunks.dedup();
-            for chunk in chunks {
-                let file = disk.open(&chunk_path(pg, chunk), OpenMode::ReadOnly).ok();
-                let length_bytes = file.as_ref().and_then(|file| file.len().ok());
-                let by_length = || sizes().find(|size| Some(Trailer::file_bytes(*size)) == length_bytes);
-                let size =
-                    *self.chunk_sizes.entry(pg.volume).or_insert_with(|| by_length().unwrap_or(ChunkSize::DEFAULT));
-                let known = noted.mark(pg, chunk).unwrap_or_default();
-                let trailer = file.and_then(|file| Trailer::read_readable(&file, pg, chunk, size));
-                let trailer = trailer.filter(|trailer| !trailer.mark.is_behind(known));
-                let base = trailer.unwrap_or_else(|| Trailer::lost(pg, chunk, size, known)).base();
-                self.groups.entry(pg).or_default().insert(chunk, base);
-            }
-        }
-    }
 }
 
-fn sizes() -> impl Iterator<Item = ChunkSize> {
-    (0..u32::BITS).filter_map(|bit| ChunkSize::new(1 << bit).ok())
+/// Only a disk with a file for each slot has no data file of the usual length.
+fn guess_geometry<D: Disk>(disk: &D, usual: Geometry) -> Geometry {
+    let files = disk.list(DATA_DIR).unwrap_or_default().into_iter().filter_map(|entry| DataFileId::parse(&entry.name));
+    let lengths = files.filter_map(|id| disk.open(&id.path(), OpenMode::ReadOnly).ok()?.len().ok());
+    let is_one_slot = |bytes: u64| u32::try_from(bytes).is_ok_and(|bytes| ChunkSize::new(bytes).is_ok());
+    match lengths.max() {
+        Some(longest) if longest < usual.data_file_bytes && is_one_slot(longest) => usual.with_file_per_slot(),
+        _ => usual,
+    }
 }
 
 fn has_no_data<D: Disk>(disk: &D) -> bool {

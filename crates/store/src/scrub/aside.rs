@@ -112,8 +112,6 @@ impl<D: Disk> Store<D> {
         }
         // Writes must not be admitted to this space before the file system is asked again.
         self.note_written(size.bytes().into());
-        // The copy and the resync must see the trailer that was outvoted, and not one that was cached before it changed.
-        self.chunk_cache().closed().remove((pg, chunk));
         let piece = |first: u16| BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(size.blocks() - first));
         let firsts = (0..size.blocks()).step_by(usize::from(BLOCKS_PER_READ));
         let reads = firsts.map(|first| self.prepare_read(pg, chunk, piece(first))).collect::<Result<Vec<_>>>()?;

@@ -1,6 +1,6 @@
 //! One sum over the block hashes of a chunk. No data are read.
 //!
-//! Guarantees: replicas with the same blocks have the same sum, whether a block is in the journal or in its chunk file.
+//! Guarantees: replicas with the same blocks have the same sum, whether a block is in the journal or in its slot.
 
 use crate::chunk_entry::Found;
 use crate::disk::{Disk, Waiting};
@@ -14,7 +14,7 @@ use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, PgId};
 pub enum ContentSum {
     Empty,
     Of([u8; 16]),
-    /// The trailer is lost, or cannot be read.
+    /// Hashes are lost, or cannot be read.
     Unknown,
 }
 
@@ -31,7 +31,7 @@ impl<D: Disk> SumJob<D> {
     /// The encoded state of each block that is not absent. `None` when a hash is lost, for the contents are then not known.
     ///
     /// # Errors
-    /// When the chunk's file cannot be read.
+    /// When the chunk's hashes cannot be read.
     pub fn hashes(&self) -> Result<Option<Vec<(BlockIndex, BlockHash)>>> {
         let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
         let found = found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Once)?;

@@ -27,7 +27,6 @@ const RECORD_BYTES_PER_PAGE: u64 = 14;
 /// What entries take besides their blocks.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Footprint {
-    /// A chunk with a trailer counts with all the pages that its first change may take.
     pub pages: u64,
     pub index_bytes: u64,
 }
@@ -41,11 +40,7 @@ impl Footprint {
     }
 
     pub(super) fn of(geometry: Geometry, size: ChunkSize, home: Option<&Home>) -> Self {
-        match home {
-            None => Self::default(),
-            Some(Home::File(_)) => Self::new(geometry, size, geometry.paging(size).pages),
-            Some(home) => Self::new(geometry, size, home.stored_pages().count()),
-        }
+        home.map_or_else(Self::default, |home| Self::new(geometry, size, home.stored_pages().count()))
     }
 
     pub(super) const fn replace(self, old: Self, new: Self) -> Self {
@@ -61,7 +56,6 @@ impl Footprint {
 pub(crate) struct Retired {
     pub(super) pages: Vec<PageNumber>,
     pub slots: Vec<SlotPlace>,
-    pub(super) chunk_files: Vec<(PgId, ChunkId)>,
 }
 
 /// The search for space that an earlier process did not free.
@@ -85,13 +79,9 @@ pub(crate) struct Allocation {
     /// Oldest first, each with what the readers from before its commit hold.
     retired: VecDeque<(Weak<dyn Any + Send + Sync>, Retired)>,
     pub(super) punches: PunchQueue,
-    pub(super) files_to_unlink: VecDeque<(PgId, ChunkId)>,
     /// Whole extents of pages, or whole data files, may have become unused.
     pub(super) may_have_surplus: bool,
     pub(super) sweep: Sweep,
-    /// Files and directories of the earlier formats that may still exist, the next to remove last.
-    pub(super) remains: Vec<&'static str>,
-    pub(super) last_moved: Option<(PgId, ChunkId)>,
 }
 
 impl Allocation {
@@ -103,11 +93,8 @@ impl Allocation {
             spare_pages: spare_pages(geometry, config),
             retired: VecDeque::new(),
             punches: PunchQueue::default(),
-            files_to_unlink: VecDeque::new(),
             may_have_surplus: true,
             sweep: Sweep::default(),
-            remains: Vec::new(),
-            last_moved: None,
         }
     }
 
@@ -143,7 +130,7 @@ impl Allocation {
             .is_some_and(|(readers, _)| readers.strong_count() == 0 || planted(Mutant::ReuseUnderReader))
     }
 
-    /// Frees the retired pages that no reader knows, and queues such slots and files.
+    /// Frees the retired pages that no reader knows, and queues such slots.
     pub(super) fn release<D: Disk>(&mut self, files: &SlotFiles<D>) {
         while self.can_release()
             && let Some((_, retired)) = self.retired.pop_front()
@@ -158,13 +145,7 @@ impl Allocation {
             self.pool.give_back(page);
         }
         unused.slots.into_iter().for_each(|place| self.punches.add_slot(place));
-        self.files_to_unlink.extend(unused.chunk_files);
         self.may_have_surplus = true;
-    }
-
-    /// Whether chunk files that the index no longer names are still there.
-    pub(crate) fn has_unused_chunk_files(&self) -> bool {
-        !self.files_to_unlink.is_empty() || self.retired.iter().any(|(_, retired)| !retired.chunk_files.is_empty())
     }
 
     pub(crate) fn has_unpunched_slots(&self) -> bool {
@@ -181,8 +162,8 @@ fn spare_pages(geometry: Geometry, config: &StoreConfig) -> u64 {
     (config.ballast_bytes / 8 / PAGE_BYTES as u64).max(geometry.extent_pages.into())
 }
 
-/// The free space that hashes and index take on a disk with so many chunk files of each size.
-pub(crate) fn bytes_to_convert(config: &StoreConfig, chunks: impl Iterator<Item = (ChunkSize, usize)>) -> u64 {
+/// The free space that hashes and index take at most on a disk with so many chunks of each size.
+pub(crate) fn bytes_besides_blocks(config: &StoreConfig, chunks: impl Iterator<Item = (ChunkSize, usize)>) -> u64 {
     let (geometry, mut pages, mut index_bytes) = (config.geometry, 0, 0);
     for (size, count) in chunks {
         let one = Footprint::new(geometry, size, geometry.paging(size).pages);

@@ -6,7 +6,7 @@
 use super::hash_pages::{Lookup, state_in};
 use super::transaction::{Change, Transaction};
 use crate::chunk_entry::{ChunkBase, Home, Occupancy};
-use crate::disk::{Disk, OpenMode, Waiting};
+use crate::disk::{Disk, Waiting};
 use crate::error::{IoContext, Result};
 use crate::layout::{ChunkKey, Paging, bytes_of_blocks};
 use crate::mutants::{Mutant, planted};
@@ -40,7 +40,7 @@ impl Loaded {
         Self { summary: Summary::default(), hashes, is_loaded: vec![true; paging.pages], present_elsewhere: 0 }
     }
 
-    /// Loads the `wanted` pages, or all if the chunk has a trailer or any damage.
+    /// Loads the `wanted` pages, or all if the chunk has any damage.
     pub(super) fn of<D: Disk>(
         txn: &Transaction<'_, D>,
         (key, base): (ChunkKey, &ChunkBase),
@@ -50,38 +50,21 @@ impl Loaded {
         let paging = txn.files.geometry.paging(key.size);
         let mut loaded = Self { summary: Summary::of(base), ..Self::empty(paging) };
         let unknown = if planted(Mutant::RewriteDamageAsAbsent) { BlockState::Absent } else { BlockState::Unknown };
-        if let Home::File(mark) = base.home {
-            let trailer = txn.files.unconverted.hashes_of(key, mark)?;
-            if trailer.as_ref().is_none_or(|trailer| trailer.base.is_damaged) {
-                loaded.hashes.fill(unknown);
+        let wanted = wanted.filter(|wanted| wanted.contains(&false) && has_blocks && !base.is_damaged);
+        let is_wanted = |index: usize| wanted.as_ref().is_none_or(|wanted| wanted[index]);
+        for index in (0..paging.pages).filter(|index| is_wanted(*index) && base.home.page(*index).is_stored()) {
+            let (page, hashes) = (base.home.page(index), loaded.hashes[paging.blocks_of(index)].iter_mut().enumerate());
+            match txn.files.pages.get(page, Waiting::Once).during("reading hashes")? {
+                Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = state_in(&bytes[..], at)),
+                _ if wanted.is_some() => return Self::of(txn, (key, base), None, has_blocks),
+                _ => hashes
+                    .filter(|(at, _)| page.regions & paging.region_bit(*at) != 0)
+                    .for_each(|(_, hash)| *hash = unknown),
             }
-            if let Some(trailer) = trailer {
-                let known =
-                    loaded.hashes.iter_mut().zip(&trailer.hashes).filter(|(_, stored)| **stored != BlockState::Unknown);
-                known.for_each(|(state, stored)| *state = *stored);
-                // An interrupted checkpoint may have left a newer trailer than the entry tells of.
-                if trailer.base.version > base.version {
-                    loaded.summary = Summary::of(&trailer.base);
-                }
-            }
-        } else {
-            let wanted = wanted.filter(|wanted| wanted.contains(&false) && has_blocks && !base.is_damaged);
-            let is_wanted = |index: usize| wanted.as_ref().is_none_or(|wanted| wanted[index]);
-            for index in (0..paging.pages).filter(|index| is_wanted(*index) && base.home.page(*index).is_stored()) {
-                let (page, hashes) =
-                    (base.home.page(index), loaded.hashes[paging.blocks_of(index)].iter_mut().enumerate());
-                match txn.files.pages.get(page, Waiting::Once).during("reading hashes")? {
-                    Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = state_in(&bytes[..], at)),
-                    _ if wanted.is_some() => return Self::of(txn, (key, base), None, has_blocks),
-                    _ => hashes
-                        .filter(|(at, _)| page.regions & paging.region_bit(*at) != 0)
-                        .for_each(|(_, hash)| *hash = unknown),
-                }
-            }
-            if let Some(wanted) = wanted {
-                (loaded.is_loaded, loaded.present_elsewhere) =
-                    (wanted, base.present.saturating_sub(count_present(&loaded.hashes)));
-            }
+        }
+        if let Some(wanted) = wanted {
+            (loaded.is_loaded, loaded.present_elsewhere) =
+                (wanted, base.present.saturating_sub(count_present(&loaded.hashes)));
         }
         if !has_blocks {
             loaded.hashes.iter_mut().filter(|state| state.may_hold_data()).for_each(|hash| *hash = unknown);
@@ -95,7 +78,7 @@ impl Loaded {
         ChunkBase {
             version,
             generation,
-            end_bytes,
+            end_bytes: if planted(Mutant::ForgetEnds) { 0 } else { end_bytes },
             present: self.present_elsewhere + count_present(&self.hashes),
             occupancy: if is_empty { Occupancy::Empty } else { Occupancy::Any },
             is_damaged,
@@ -116,7 +99,7 @@ impl<D: Disk> Apply<'_, D> {
         let mut all: Vec<_> = keyed.collect();
         // New chunks get slots and pages in the order of their files. Adoptions may be undone, so they get what the others leave.
         all.sort_by_cached_key(|(key, work)| {
-            let slot = work.base.as_ref().filter(|_| work.incoming.is_empty()).and_then(|base| base.home.slot());
+            let slot = work.base.as_ref().filter(|_| work.incoming.is_empty()).map(|base| base.home.slot);
             (
                 self.is_disk_full && !work.only_frees(),
                 !work.incoming.is_empty(),
@@ -139,7 +122,9 @@ impl<D: Disk> Apply<'_, D> {
             }));
             for (key, work) in batch {
                 match self.chunk(txn, key, work) {
-                    Err(error) if error.is_no_space() => txn.is_whole = false,
+                    Err(error) if error.is_no_space() && !planted(Mutant::DeletionWaitsForSpace) => {
+                        txn.is_whole = false
+                    }
                     change => change?.map_or(Ok(()), |change| txn.add(change)).during("writing hashes")?,
                 }
             }
@@ -148,8 +133,8 @@ impl<D: Disk> Apply<'_, D> {
     }
 
     fn chunk(&self, txn: &mut Transaction<'_, D>, key: ChunkKey, mut work: ChunkWork<D>) -> Result<Option<Change>> {
-        // A checkpoint on a full disk may have committed these already. A trailer gives no such proof: it may be durable without its blocks.
-        let version = work.base.as_ref().filter(|base| !matches!(base.home, Home::File(_))).map(|base| base.version);
+        // A checkpoint on a full disk may have committed these already.
+        let version = work.base.as_ref().map(|base| base.version);
         let done = work.ops.iter().position(|op| Some(op.position()) == version).map_or(0, |last| last + 1);
         work.ops.drain(..done);
         if work.ops.is_empty() {
@@ -162,8 +147,8 @@ impl<D: Disk> Apply<'_, D> {
         if matches!(work.ops.last(), Some(Op::Delete { .. })) {
             return Ok(removal(old));
         }
-        let blocks =
-            old.as_ref().map(|old| open_blocks(txn, key, old)).transpose().during("opening a chunk")?.flatten();
+        let place = old.as_ref().map(|old| txn.files.place_of(key, old));
+        let blocks = place.map(|place| txn.written.open(place)).transpose().during("opening a chunk")?.flatten();
         let paging = txn.files.geometry.paging(key.size);
         let mut loaded = match kept_base(&work) {
             Some(base) => Loaded::of(txn, (key, base), Some(touched_pages(paging, &work)), blocks.is_some())?,
@@ -176,35 +161,33 @@ impl<D: Disk> Apply<'_, D> {
         }
         let offers = work.incoming.iter().filter_map(|tag| self.plan.incoming.get(tag));
         let needs_other_pages = loaded.present_elsewhere > 0 && !planted(Mutant::AdoptPart);
-        let adopted = offers.filter(|offered| !needs_other_pages && can_adopt(&next, offered)).find_map(|offered| {
-            let place = offered.file.slot?;
-            Some((place, txn.written.open(place).ok()??, &offered.file.segment))
-        });
+        let adopted = offers
+            .filter(|offered| !needs_other_pages && can_adopt(&next, offered))
+            .find_map(|offered| Some((offered.place, txn.written.open(offered.place).ok()??, &offered.segment)));
         let is_adopted = adopted.is_some();
         let write = || -> io::Result<Change> {
             let pages = txn.prepare_pages(key, old.as_ref(), &next.hashes, &loaded.is_loaded)?;
             let damage = &txn.files.damage;
             let write =
                 |next: &NextChunk<D>, file: &Region<D::File>| next.write(file, damage).map(|()| next.written_blocks());
-            let (slot, discarded) = match (adopted, blocks) {
+            let (slot, discarded) = match (adopted, place.zip(blocks)) {
                 (Some((place, slot, segment)), _) => {
                     next.begin_in(segment);
                     txn.written.add(&slot, write(&next, &slot)?)?;
-                    (Some(place.slot), 0..0)
+                    (place.slot, 0..0)
                 }
-                (None, Some(blocks)) => {
+                (None, Some((place, blocks))) => {
                     let discarded = self.discard(&mut next, &blocks)?;
                     txn.written.add(&blocks, write(&next, &blocks)?)?;
-                    (old.as_ref().and_then(Home::slot), discarded)
+                    (place.slot, discarded)
                 }
-                (None, None) => (Some(txn.fill_new_slot(key, |slot| write(&next, slot))?.slot), 0..0),
+                (None, None) => (txn.fill_new_slot(key, |slot| write(&next, slot))?.slot, 0..0),
             };
             self.plan.fills_taken.fetch_add(bytes_of_blocks(next.filled.len() as u32), Ordering::AcqRel);
-            let home = Home::with_pages(slot, txn.place_pages(old.as_ref(), pages)?);
+            let home = Home { slot, pages: txn.place_pages(old.as_ref(), pages)? };
             let has_only_holes = next.hashes.iter().copied().all(is_hole);
             let mut new = Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home);
-            // `OnlyHoles` needs feature level 22, which the presence of cuts implies.
-            if has_only_holes && (self.plan.state.cuts.is_some() || planted(Mutant::MarkHolesEarly)) {
+            if has_only_holes {
                 new.occupancy = Occupancy::OnlyHoles;
             }
             Ok(Change { key, old, new: Some(new), is_adopted, discarded })
@@ -241,18 +224,6 @@ fn touched_pages<D: Disk>(paging: Paging, work: &ChunkWork<D>) -> Vec<bool> {
         touched.iter_mut().take(pages.end).skip(pages.start).for_each(|is_touched| *is_touched = true);
     }
     touched
-}
-
-/// `None`: they are lost.
-fn open_blocks<D: Disk>(
-    txn: &mut Transaction<'_, D>,
-    key: ChunkKey,
-    home: &Home,
-) -> io::Result<Option<Region<D::File>>> {
-    match txn.files.place_of(key, home) {
-        Some(place) => txn.written.open(place),
-        None => txn.files.open_by_name(key, home, OpenMode::Existing),
-    }
 }
 
 /// An absent block shows the layer below, and a hole does not.

@@ -210,6 +210,16 @@ impl<D: Disk> DataFiles<D> {
         lock(&self.table).volumes.get_mut(&place.file.volume).is_some_and(|volume| volume.set_free(place.slot.0, false))
     }
 
+    /// Returns the space of a slot that nothing names to the file system. `file` is a writable descriptor of its data file.
+    pub(super) fn clear(&self, place: SlotPlace, file: &Region<D::File>) -> io::Result<()> {
+        let bytes = place.size.bytes().into();
+        if !self.geometry.has_file_per_slot() {
+            return file.file().punch(place.offset_bytes, bytes);
+        }
+        // A crash may leave the file short. That is no loss while no chunk has its slot, and the next sync of it covers the length.
+        file.file().set_len(0).and_then(|()| file.file().set_len(bytes))
+    }
+
     pub(crate) fn give_back(&self, place: SlotPlace) {
         let mut table = lock(&self.table);
         if let Some(volume) =
@@ -223,10 +233,11 @@ impl<D: Disk> DataFiles<D> {
     #[cfg(test)]
     pub(super) fn used_slots(&self) -> Vec<(VolumeId, Slot)> {
         let table = lock(&self.table);
-        let slots = table
-            .volumes
-            .iter()
-            .flat_map(|(id, it)| (0..it.end).filter(|slot| !it.free.contains(*slot)).map(|slot| (*id, Slot(slot))));
+        // A crash within `clear` leaves a short file, whose slot does not exist until the file is created again.
+        let exists = |it: &Volume, slot: u32| !self.geometry.has_file_per_slot() || it.files.contains(&slot);
+        let slots = table.volumes.iter().flat_map(|(id, it)| {
+            (0..it.end).filter(move |slot| exists(it, *slot) && !it.free.contains(*slot)).map(|slot| (*id, Slot(slot)))
+        });
         slots.collect()
     }
 
@@ -262,8 +273,11 @@ impl<D: Disk> DataFiles<D> {
         let unused = {
             let table = lock(&self.table);
             let exists = |id: &DataFileId| table.volumes.get(&volume).is_some_and(|it| it.files.contains(&id.number));
+            // With a file for each slot there may be millions, usually without a gap.
+            let is_dense = |files: &&BTreeSet<u32>| files.last().is_some_and(|last| *last as usize + 1 == files.len());
+            let first = table.volumes.get(&volume).map(|it| &it.files).filter(is_dense).map_or(0, BTreeSet::len) as u32;
             let mut ids =
-                (0..u32::MAX / self.geometry.slots_per_file(size)).map(|number| DataFileId { volume, number });
+                (first..u32::MAX / self.geometry.slots_per_file(size)).map(|number| DataFileId { volume, number });
             ids.find(|id| !exists(id) && !table.short.contains_key(id))
         };
         let id = unused.ok_or(io::ErrorKind::StorageFull)?;

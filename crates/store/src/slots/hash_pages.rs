@@ -108,7 +108,7 @@ impl<F: DiskFile> HashPages<F> {
     pub(super) fn open(disk: &impl Disk<File = F>, mode: OpenMode, config: &StoreConfig) -> io::Result<Self> {
         let file = disk.open(HASHES_FILE, mode)?;
         file.expect_random_access()?;
-        let most_pages = (2 * config.open_chunks + config.closed_trailer_bytes / PAGE_BYTES).max(1);
+        let most_pages = (2 * config.open_chunks + config.hash_cache_bytes / PAGE_BYTES).max(1);
         Ok(Self {
             file: Region::whole(file),
             disk_name: disk.describe(),

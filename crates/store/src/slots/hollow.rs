@@ -27,8 +27,7 @@ pub(super) fn examine<D: Disk>(
     for (seen, (pg, size, chunk, base)) in (1..).zip(chunks_after(catalog, sweep.last_hollow_chunk)) {
         sweep.last_hollow_chunk = Some((pg, chunk));
         let key = ChunkKey { pg, chunk, size };
-        let is_in_hollow_file =
-            base.present > 0 && files.place_of(key, &base.home).is_some_and(|it| sweep.hollow_files.contains(&it.file));
+        let is_in_hollow_file = base.present > 0 && sweep.hollow_files.contains(&files.place_of(key, &base.home).file);
         if is_in_hollow_file {
             match examine_chunk(files, key, &base.home, reserve_bytes) {
                 Err(error) if is_device_failure(&error) => files.damage.suspect(pg, chunk),

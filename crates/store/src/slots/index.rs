@@ -8,7 +8,7 @@ pub(super) mod salvage;
 
 use super::hash_pages::Page;
 use super::page_pool::{PagePool, PageQueue, runs_of};
-use crate::chunk_entry::{Catalog, ChunkBase, Chunks, PageNumber, chunks_after};
+use crate::chunk_entry::{Catalog, ChunkBase, Chunks, Home, PageNumber, chunks_after};
 use crate::config::Geometry;
 use crate::disk::{Disk, DiskFile, OpenMode, unless_gone};
 use crate::error::{IoContext, Result, StoreError};
@@ -17,6 +17,7 @@ use crate::mutants::{Mutant, planted};
 use crate::record::{le16, le32};
 use crate::region::Region;
 use crate::state::{FrameRef, IndexState, Rewrite, SlotState};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -88,10 +89,11 @@ impl Index {
         }
     }
 
-    /// Reads all entries. Writes nothing.
-    pub(crate) fn load<D: Disk>(
+    /// Reads all entries, whose homes are stored as `H`. Writes nothing.
+    pub(crate) fn load<D: Disk, H: DeserializeOwned>(
         disk: &D,
         SlotState { geometry, index: state, .. }: SlotState,
+        mut home_of: impl FnMut(PgId, ChunkId, H) -> Home,
     ) -> Result<(Self, BTreeMap<PgId, Chunks>)> {
         let corrupt = |what: String| StoreError::Corrupt { file: "the index".to_owned(), what };
         let mut reader = FrameReader::open(disk).during("opening the index")?;
@@ -101,7 +103,7 @@ impl Index {
         // Only one copy is read now.
         let scrub = (0, state.frames as usize);
         let mut index = Self { pool, rewrite: state.rewrite, is_incomplete: false, scrub, ..Self::empty(geometry) };
-        let (mut groups, mut frame) = (BTreeMap::<PgId, Loading>::new(), state.newest);
+        let (mut groups, mut frame) = (BTreeMap::<PgId, Loading<H>>::new(), state.newest);
         for _ in 0..state.frames {
             let number = frame.number.0;
             let page = reader.read(frame).ok_or_else(|| corrupt(format!("page {number} is damaged in both copies")))?;
@@ -117,7 +119,7 @@ impl Index {
             frame = FrameRef { number: PageNumber(le32(&page, 0)), crc: le32(&page, 4) };
         }
         reader.copies.iter().flatten().for_each(DiskFile::drop_cached_pages);
-        Ok((index, groups.into_iter().map(|(pg, group)| (pg, group.finish())).collect()))
+        Ok((index, groups.into_iter().map(|(pg, group)| (pg, group.finish(pg, &mut home_of))).collect()))
     }
 
     /// Enough for the log at its longest. A rewrite begins at two to three times the live entries, appends them all, and ends within one and a half times as
@@ -156,10 +158,20 @@ impl Index {
         Ok(())
     }
 
-    fn write_frames<'e, F: DiskFile>(
+    /// As [`Self::append`], for a caller that does not have all entries.
+    pub(super) fn append_without_rewrite<E: Serialize, F: DiskFile>(
         &mut self,
         copies: &[Region<F>],
-        records: impl Iterator<Item = Record<&'e ChunkBase>>,
+        records: impl Iterator<Item = Record<E>>,
+    ) -> io::Result<()> {
+        self.uncommitted.rewrite = self.rewrite;
+        self.write_frames(copies, records)
+    }
+
+    fn write_frames<E: Serialize, F: DiskFile>(
+        &mut self,
+        copies: &[Region<F>],
+        records: impl Iterator<Item = Record<E>>,
     ) -> io::Result<()> {
         let (mut records, mut queue) = (records.peekable(), PageQueue::default());
         while records.peek().is_some() {
@@ -267,7 +279,7 @@ impl Index {
     }
 }
 
-fn decode(page: &Page) -> Option<Vec<Record<ChunkBase>>> {
+fn decode<H: DeserializeOwned>(page: &Page) -> Option<Vec<Record<ChunkBase<H>>>> {
     let mut records = postcard::Deserializer::from_bytes(&page[HEADER_BYTES..]);
     (0..le16(page, 8)).map(|_| Record::deserialize(&mut records).ok()).collect()
 }
@@ -306,15 +318,20 @@ impl<F: DiskFile> FrameReader<F> {
 }
 
 /// The records of one group, the newest first.
-#[derive(Default)]
-struct Loading {
-    records: Vec<(ChunkId, Option<ChunkBase>)>,
+struct Loading<H> {
+    records: Vec<(ChunkId, Option<ChunkBase<H>>)>,
     /// The records that follow are those of an earlier replica.
     was_removed: bool,
 }
 
-impl Loading {
-    fn push(&mut self, chunk: ChunkId, base: Option<ChunkBase>) {
+impl<H> Default for Loading<H> {
+    fn default() -> Self {
+        Self { records: Vec::new(), was_removed: false }
+    }
+}
+
+impl<H> Loading<H> {
+    fn push(&mut self, chunk: ChunkId, base: Option<ChunkBase<H>>) {
         if self.was_removed {
             return;
         }
@@ -331,8 +348,11 @@ impl Loading {
         self.records.dedup_by_key(|(chunk, _)| *chunk);
     }
 
-    fn finish(mut self) -> Chunks {
+    fn finish(mut self, pg: PgId, mut home_of: impl FnMut(PgId, ChunkId, H) -> Home) -> Chunks {
         self.keep_newest();
-        self.records.into_iter().filter_map(|(chunk, base)| Some((chunk, base?))).collect()
+        self.records
+            .into_iter()
+            .filter_map(|(chunk, base)| Some((chunk, base?.map_home(|home| home_of(pg, chunk, home)))))
+            .collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Disk format 5: a chunk is a slot in a large sparse file, its hashes are in copy-on-write pages, and one index names both (design 6.3).
 //!
 //! Any thread reads through [`SlotFiles`] (`data_files`, `hash_pages`). Only the running checkpoint or trim job uses the [`Allocation`]
-//! (`page_pool`, `index`). `checkpoint` has the order of a commit, `transaction` its bookkeeping, and `apply` and `mover` change single chunks.
+//! (`page_pool`, `index`). `checkpoint` has the order of a commit, `transaction` its bookkeeping, and `apply` changes single chunks. `intake` adds chunks to a disk that is not open.
 //! Must not know: the journal's records, the store.
 
 mod allocation;
@@ -14,7 +14,7 @@ mod forgery;
 mod hash_pages;
 mod hollow;
 mod index;
-mod mover;
+mod intake;
 mod opening;
 mod page_pool;
 mod punch_queue;
@@ -24,20 +24,22 @@ mod transaction;
 mod trim;
 mod written;
 
-pub(crate) use allocation::{Allocation, Retired, bytes_to_convert};
-pub(crate) use checkpoint::{SlotCheckpoint, SlotTask, convert, format};
+pub(crate) use allocation::{Retired, bytes_besides_blocks};
+pub(crate) use checkpoint::{SlotCheckpoint, SlotTask, format};
 pub(crate) use data_files::Blocks;
 #[cfg(any(test, feature = "simulated-disks"))]
 pub(crate) use forgery::forge_block;
 pub(crate) use hash_pages::{Page, state_in};
 pub(crate) use index::Index;
-pub(crate) use index::salvage::Chains as IndexChains;
+pub(crate) use index::salvage::Chains;
+pub(crate) use intake::Intake;
 pub(crate) use punch_queue::Reach;
 pub(crate) use reading::{PagedHashes, SlotFiles};
 pub(crate) use transaction::Committed;
 pub(crate) use trim::SlotTrim;
 
 use crate::disk::Disk;
+use allocation::Allocation;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The slots of one disk. Clones share them.
@@ -48,7 +50,7 @@ pub(crate) struct Slots<D: Disk> {
 }
 
 impl<D: Disk> Slots<D> {
-    pub(crate) fn new(files: SlotFiles<D>, allocation: Allocation) -> Self {
+    fn new(files: SlotFiles<D>, allocation: Allocation) -> Self {
         Self { files: Arc::new(files), allocation: Arc::new(Mutex::new(allocation)) }
     }
 
@@ -69,7 +71,7 @@ impl<D: Disk> Slots<D> {
         let entries = || crate::chunk_entry::chunks_after(catalog, None);
         let mut pages: Vec<_> =
             entries().flat_map(|(.., base)| base.home.stored_pages()).map(|page| page.number).collect();
-        let mut slots: Vec<_> = entries().filter_map(|(pg, .., base)| Some((pg.volume, base.home.slot()?))).collect();
+        let mut slots: Vec<_> = entries().map(|(pg, .., base)| (pg.volume, base.home.slot)).collect();
         pages.sort_unstable();
         slots.sort_unstable();
         let allocation = self.allocation();

@@ -7,8 +7,9 @@ use super::allocation::Allocation;
 use super::index::Index;
 use super::page_pool::PagePool;
 use super::reading::SlotFiles;
-use crate::chunk_entry::{Catalog, Home, chunks_after};
+use crate::chunk_entry::{Catalog, chunks_after};
 use crate::config::StoreConfig;
+use crate::damage::Damage;
 use crate::disk::{Disk, DiskFile, Filesystem, OpenMode, Waiting};
 use crate::error::{IoContext, Result, StoreError};
 use crate::layout::{ChunkKey, DATA_DIR, DataFileId, HASHES_FILE, PAGE_BYTES, SlotPlace, bytes_of_blocks, page_offset};
@@ -16,11 +17,10 @@ use crate::mutants::{Mutant, planted};
 use crate::region::Region;
 use crate::shared_syncs::SharedDisk;
 use crate::state::SlotState;
-use crate::unconverted::Unconverted;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use weft_types::{ChunkSize, PgId, VolumeId};
+use weft_types::{ChunkSize, VolumeId};
 
 /// Extent trees take space too. The sweep tolerates one part in so many of a file's data, and one block.
 const TOLERATED_PARTS: u64 = 64;
@@ -31,7 +31,7 @@ impl<D: Disk> Slots<D> {
         disk: &SharedDisk<D>,
         (state, index): (SlotState, Index),
         catalog: &Catalog,
-        unconverted: Arc<dyn Unconverted>,
+        damage: Arc<Damage>,
         config: &StoreConfig,
     ) -> Result<Self> {
         let SlotState { geometry, allocated_pages, .. } = state;
@@ -41,7 +41,7 @@ impl<D: Disk> Slots<D> {
         {
             return Err(StoreError::Corrupt { file: missing.to_owned(), what: "it is missing".to_owned() });
         }
-        let files = SlotFiles::open(disk.clone(), OpenMode::Existing, geometry, config, unconverted)?;
+        let files = SlotFiles::open(disk.clone(), OpenMode::Existing, geometry, config, damage)?;
         let hashes_bytes = files.pages.file.file().len().during(HASHES_FILE)?;
         let mut allocation = Allocation::new(
             PagePool::new(allocated_pages, hashes_bytes, geometry.extent_pages),
@@ -49,59 +49,32 @@ impl<D: Disk> Slots<D> {
             geometry,
             config,
         );
-        allocation.remains = files.unconverted.remains();
-        allocation.remains.retain(|name| found.iter().any(|entry| entry.name == *name));
         let is_small = catalog.values().map(|(_, chunks)| chunks.len()).sum::<usize>() <= config.checked_chunks;
         if is_small {
             files.pages.prefetch(chunks_after(catalog, None).flat_map(|(.., base)| base.home.stored_pages()));
         }
-        let mut with_files = BTreeSet::new();
         for (pg, size, chunk, base) in chunks_after(catalog, None) {
             if !allocation.add_entry(geometry, size, &base.home) {
                 return Err(named_twice("a page of hashes"));
             }
-            with_files.extend(base.home.slot().is_none().then_some(pg));
             if base.is_damaged
                 || base.home.stored_pages().any(|page| page_offset(page.number) + PAGE_BYTES as u64 > hashes_bytes)
             {
                 files.damage.note_lost(pg, chunk);
             }
-            match &base.home {
-                _ if !is_small => {}
-                Home::File(mark) => drop(files.unconverted.hashes_of(ChunkKey { pg, chunk, size }, *mark)?),
-                home => {
-                    drop(files.hashes(ChunkKey { pg, chunk, size }, home, 0..size.blocks().into(), Waiting::Once)?)
-                }
+            if is_small {
+                files.hashes(ChunkKey { pg, chunk, size }, &base.home, 0..size.blocks().into(), Waiting::Once)?;
             }
         }
-        let slots = Self::new(files, allocation);
-        if !with_files.is_empty() {
-            slots.find_chunk_files(with_files, catalog, config).during("listing chunks")?;
-        }
-        Ok(slots)
-    }
-
-    /// During a conversion: misses the chunk files that the index names, and queues the others for removal.
-    fn find_chunk_files(&self, groups: BTreeSet<PgId>, catalog: &Catalog, config: &StoreConfig) -> io::Result<()> {
-        for (pg, mut listed) in self.files.unconverted.list(groups, config.survey_threads)? {
-            let entries = catalog.get(&pg).into_iter().flat_map(|(_, chunks)| chunks.iter());
-            for (chunk, _) in entries.filter(|(_, base)| base.home.slot().is_none()) {
-                if !listed.remove(chunk) && !planted(Mutant::GoneIsAbsent) {
-                    self.files.damage.note_lost(pg, *chunk);
-                }
-            }
-            self.allocation().files_to_unlink.extend(listed.into_iter().map(|chunk| (pg, chunk)));
-        }
-        Ok(())
+        Ok(Self::new(files, allocation))
     }
 
     /// Finds the free slots of these volumes.
     pub(crate) fn find_data_files(&self, volumes: &BTreeMap<VolumeId, ChunkSize>, catalog: &Catalog) -> Result<()> {
         let SlotFiles { geometry, data, .. } = &*self.files;
         let places = || {
-            chunks_after(catalog, None).filter_map(|(pg, size, _, base)| {
-                Some((geometry.place(pg.volume, size, base.home.slot()?), base.present))
-            })
+            chunks_after(catalog, None)
+                .map(|(pg, size, _, base)| (geometry.place(pg.volume, size, base.home.slot), base.present))
         };
         self.open_data_files(volumes, places()).during(DATA_DIR)?;
         if !places().all(|(place, _)| data.claim(place) || !data.is_whole(place.file)) {

@@ -12,15 +12,11 @@ use weft_types::{ChunkId, PgId};
 const SLOTS_PER_ZONE: u32 = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Zone {
-    /// Of a disk whose conversion has not ended.
-    ChunkFiles,
-    Slots(DataFileId, u32),
-}
+pub(super) struct Zone(DataFileId, u32);
 
 impl Zone {
     pub(super) const fn of(place: SlotPlace) -> Self {
-        Self::Slots(place.file, place.slot.0 / SLOTS_PER_ZONE)
+        Self(place.file, place.slot.0 / SLOTS_PER_ZONE)
     }
 }
 

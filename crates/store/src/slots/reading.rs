@@ -1,4 +1,4 @@
-//! Finding the hashes and the blocks of a chunk that has pages, on any thread.
+//! Finding the hashes and the blocks of a chunk, on any thread.
 //!
 //! Guarantees: a block whose page or file is lost is unknown, never absent, and the loss is noted. Must not know: the journal.
 
@@ -8,15 +8,15 @@ use super::seek_window::SeekWindow;
 use crate::chunk_entry::{Catalog, Found, Home, PageRef, chunks_after};
 use crate::config::{Geometry, StoreConfig};
 use crate::damage::Damage;
-use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
+use crate::disk::{Disk, OpenMode, Waiting};
 use crate::error::{IoContext, Result};
 use crate::layout::{ChunkKey, HASHES_FILE, Paging, SlotPlace};
 use crate::mutants::{Mutant, planted};
 use crate::region::Region;
 use crate::shared_syncs::SharedDisk;
-use crate::unconverted::Unconverted;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use weft_types::BlockState;
 
@@ -29,7 +29,7 @@ pub(crate) struct SlotFiles<D: Disk> {
     pub data: DataFiles<D>,
     pub pages: HashPages<D::File>,
     pub damage: Arc<Damage>,
-    pub(super) unconverted: Arc<dyn Unconverted>,
+    epoch: AtomicU64,
     seek_window: Mutex<SeekWindow>,
 }
 
@@ -88,7 +88,7 @@ impl<D: Disk> SlotFiles<D> {
         mode: OpenMode,
         geometry: Geometry,
         config: &StoreConfig,
-        unconverted: Arc<dyn Unconverted>,
+        damage: Arc<Damage>,
     ) -> Result<Self> {
         let pages = HashPages::open(&disk, mode, config).during(HASHES_FILE)?;
         Ok(Self {
@@ -96,14 +96,24 @@ impl<D: Disk> SlotFiles<D> {
             disk,
             geometry,
             pages,
-            damage: unconverted.damage(),
-            unconverted,
+            damage,
+            epoch: AtomicU64::new(0),
             seek_window: Mutex::new(SeekWindow::new(config.device_speed)),
         })
     }
 
-    pub(crate) fn place_of(&self, key: ChunkKey, home: &Home) -> Option<SlotPlace> {
-        home.slot().map(|slot| self.geometry.place(key.pg.volume, key.size, slot))
+    /// Stored chunks do not change between two equal answers, except in blocks that the overlay hides.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::SeqCst)
+    }
+
+    /// When a checkpoint begins or ends, and when a replica is removed.
+    pub(crate) fn bump_epoch(&self) {
+        self.epoch.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn place_of(&self, key: ChunkKey, home: &Home) -> SlotPlace {
+        self.geometry.place(key.pg.volume, key.size, home.slot)
     }
 
     /// Where waiting is refused, a small range may have unread pages. A large one is then `None`, so that a thread reads ahead for it.
@@ -134,7 +144,7 @@ impl<D: Disk> SlotFiles<D> {
             match waiting {
                 Waiting::Refused => return Ok(None),
                 Waiting::Allowed => self.pages.read_ahead_if_sequential(page),
-                Waiting::Once | Waiting::ForScrub => {}
+                Waiting::Once => {}
             }
             // A stream needs the chunk's later pages next, and would seek away from its blocks for each.
             self.pages.prefetch(home.pages().iter().copied().skip(hashes.first_page));
@@ -151,18 +161,8 @@ impl<D: Disk> SlotFiles<D> {
     }
 
     pub(crate) fn blocks(&self, key: ChunkKey, home: &Home, waiting: Waiting) -> Result<Blocks<D::File>> {
-        let blocks = match self.place_of(key, home) {
-            Some(place) => self.data.for_reading(place, waiting).during_with(|| place.file.path())?,
-            None if waiting == Waiting::Refused => self
-                .disk
-                .try_open(&self.unconverted.path_of(key.pg, key.chunk))
-                .map(Region::whole)
-                .map_or(Blocks::WouldBlock, Blocks::Open),
-            None => self
-                .open_by_name(key, home, OpenMode::ReadOnly)
-                .during("opening a chunk file")?
-                .map_or(Blocks::Lost, Blocks::Open),
-        };
+        let place = self.place_of(key, home);
+        let blocks = self.data.for_reading(place, waiting).during_with(|| place.file.path())?;
         if matches!(blocks, Blocks::Lost) {
             self.damage.note_lost(key.pg, key.chunk);
         }
@@ -176,15 +176,9 @@ impl<D: Disk> SlotFiles<D> {
         home: &Home,
         mode: OpenMode,
     ) -> io::Result<Option<Region<D::File>>> {
-        let length_bytes = key.size.bytes().into();
-        if let Some(place) = self.place_of(key, home) {
-            let file = self.data.open(place.file, place.size, mode)?.filter(|_| !self.data.is_lost(place));
-            return Ok(file.map(|file| file.at(place.offset_bytes, length_bytes)));
-        }
-        let Some(file) = unless_gone(self.disk.open(&self.unconverted.path_of(key.pg, key.chunk), mode))? else {
-            return Ok(None);
-        };
-        Ok((file.len()? >= length_bytes).then(|| Region::whole(file)))
+        let place = self.place_of(key, home);
+        let file = self.data.open(place.file, place.size, mode)?.filter(|_| !self.data.is_lost(place));
+        Ok(file.map(|file| file.at(place.offset_bytes, key.size.bytes().into())))
     }
 
     /// Drops a chunk's blocks from the kernel's cache. The open descriptor would hide that its file was deleted or truncated.
@@ -206,7 +200,7 @@ impl<D: Disk> SlotFiles<D> {
             return;
         }
         for (pg, size, chunk, base) in chunks_after(catalog, None).filter(|(.., base)| base.present > 0) {
-            if self.place_of(ChunkKey { pg, chunk, size }, &base.home).is_some_and(|place| self.data.is_lost(place)) {
+            if self.data.is_lost(self.place_of(ChunkKey { pg, chunk, size }, &base.home)) {
                 self.damage.note_lost(pg, chunk);
             }
         }

@@ -18,6 +18,7 @@ use crate::plan::ChunkResult;
 use crate::region::Region;
 use crate::removals::PendingRemovals;
 use crate::state::SlotState;
+use serde::Serialize;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -159,7 +160,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
             Ok(blocks) => self.written.add(&slot, blocks).map(|()| place),
             Err(error) => {
                 // The sweep of the next opening finds what a failed punch leaves.
-                let _ = slot.punch(0, key.size.bytes().into());
+                let _ = self.files.data.clear(place, &slot);
                 self.files.data.give_back(place);
                 Err(error)
             }
@@ -205,11 +206,8 @@ impl<'t, D: Disk> Transaction<'t, D> {
                 .is_some_and(|other| other.is_stored() && other.number == page.number);
             unused.pages.extend((!is_shared).then_some(page.number));
         }
-        if other.is_none_or(|other| other.slot() != home.slot()) {
-            match self.files.place_of(key, home) {
-                Some(place) => unused.slots.push(place),
-                None => unused.chunk_files.push((key.pg, key.chunk)),
-            }
+        if other.is_none_or(|other| other.slot != home.slot) {
+            unused.slots.push(self.files.place_of(key, home));
         }
     }
 
@@ -218,7 +216,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty() && !self.removals.has_files() && !self.allocation.needs_commit()
+        self.changes.is_empty() && self.removals.is_empty() && !self.allocation.needs_commit()
     }
 
     /// Returns what the state file needs to commit all this.
@@ -227,10 +225,25 @@ impl<'t, D: Disk> Transaction<'t, D> {
         let removals = groups.chain(self.removals.emptied.keys().map(|&(pg, chunk)| Record::Chunk(pg, chunk, None)));
         let changes = self.changes.iter().map(|Change { key, new, .. }| Record::Chunk(key.pg, key.chunk, new.as_ref()));
         self.allocation.index.append(&self.index, (catalog, self.footprint.index_bytes), removals, changes)?;
-        let pages = usize::from(self.allocation.index.has_appended());
-        self.index.iter().try_for_each(|copy| self.written.add(copy, pages))?;
         // The next checkpoint probably replaces as many pages as this one.
         self.allocation.pool.shrink_to(self.allocation.pages_for(self.footprint) + 2 * self.replaced_pages);
+        self.appended()
+    }
+
+    /// The same, but the index gets `more` too, and all its older frames stay.
+    pub(super) fn append_without_rewrite<E: Serialize>(
+        &mut self,
+        more: impl Iterator<Item = Record<E>>,
+    ) -> io::Result<SlotState> {
+        let changes = self.changes.iter().map(|Change { key, new, .. }| Record::Chunk(key.pg, key.chunk, new.as_ref()));
+        self.allocation.index.append_without_rewrite(&self.index, more)?;
+        self.allocation.index.append_without_rewrite(&self.index, changes)?;
+        self.appended()
+    }
+
+    fn appended(&mut self) -> io::Result<SlotState> {
+        let pages = usize::from(self.allocation.index.has_appended());
+        self.index.iter().try_for_each(|copy| self.written.add(copy, pages))?;
         Ok(SlotState {
             geometry: self.files.geometry,
             allocated_pages: self.allocation.pool.allocated(),
@@ -248,11 +261,10 @@ impl<'t, D: Disk> Transaction<'t, D> {
             std::mem::take(&mut self.changes).into_iter().map(|Change { key, old, new, is_adopted, discarded }| {
                 let home = new.as_ref().map(|new| &new.home);
                 old.iter().for_each(|old| self.note_unused(key, old, home, &mut retired));
-                let place = home.and_then(|home| self.files.place_of(key, home));
+                let place = home.map(|home| self.files.place_of(key, home));
                 adopted.extend(place.filter(|_| is_adopted));
-                if home.is_some() {
-                    let zone = place.map_or(Zone::ChunkFiles, Zone::of);
-                    self.allocation.punches.add_discard(zone, (key.pg, key.chunk), discarded);
+                if let Some(place) = place {
+                    self.allocation.punches.add_discard(Zone::of(place), (key.pg, key.chunk), discarded);
                 }
                 ChunkResult { pg: key.pg, chunk: key.chunk, base: new }
             });

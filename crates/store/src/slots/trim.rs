@@ -1,4 +1,4 @@
-//! The short jobs between the checkpoints of a disk with slots: returning space, creating data files ahead, verifying the index.
+//! The short jobs between the checkpoints of a disk: returning space, creating data files ahead, verifying the index.
 //!
 //! Guarantees: it punches only what the durable index calls absent, and a slot is handed out only after its punch has returned. No read depends
 //! on it. Must not know: the journal, clocks.
@@ -8,12 +8,11 @@ use super::index::open_copies;
 use super::punch_queue::{Punch, Reach, Zone};
 use super::reading::SlotFiles;
 use super::{Slots, hollow};
-use crate::chunk_entry::{Catalog, Found, Home, Slot, chunks_after};
+use crate::chunk_entry::{Catalog, Found, Slot, chunks_after};
 use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
 use crate::error::is_no_space;
 use crate::layout::{ChunkKey, HASHES_FILE, SlotPlace, bytes_of_blocks};
 use crate::mutants::{Mutant, planted};
-use crate::superblock::CHUNKS_DIR;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -28,8 +27,6 @@ type HasTime<'t> = &'t mut dyn FnMut() -> bool;
 pub(crate) struct SlotTrim<D: Disk> {
     pub slots: Slots<D>,
     pub catalog: Catalog,
-    /// No entry of the durable index names a chunk file.
-    pub is_converted: bool,
     /// `Some` for a job of the sweep, which queues at most so many chunks.
     pub swept_chunks: Option<usize>,
     pub reach: Reach,
@@ -38,13 +35,10 @@ pub(crate) struct SlotTrim<D: Disk> {
 }
 
 impl<D: Disk> Slots<D> {
-    pub(crate) fn has_queued_trims(&self, is_converted: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn has_queued_trims(&self) -> bool {
         let it = self.allocation();
         let has_space_to_free = it.can_release() || it.may_have_surplus || it.punches.discards() > 0;
-        has_space_to_free
-            || self.files.data.wants_spares()
-            || self.files.data.has_new_loss()
-            || next_remains(&it, is_converted).is_some()
+        has_space_to_free || self.files.data.wants_spares() || self.files.data.has_new_loss()
     }
 
     pub(crate) fn has_trimmed_new_zone(&self) -> bool {
@@ -55,12 +49,6 @@ impl<D: Disk> Slots<D> {
         let it = self.allocation();
         it.index.is_scrub_due() || !it.sweep.files.is_empty() || !it.sweep.hollow_files.is_empty()
     }
-}
-
-fn next_remains(allocation: &Allocation, is_converted: impl FnOnce() -> bool) -> Option<&'static str> {
-    let are_chunks_unused =
-        || is_converted() && !allocation.has_unused_chunk_files() || planted(Mutant::RemoveUnmovedChunks);
-    allocation.remains.last().copied().filter(|path| *path != CHUNKS_DIR || are_chunks_unused())
 }
 
 /// Splitting an extent or creating a file may need a block. A later job or the next sweep tries again.
@@ -96,14 +84,6 @@ impl<D: Disk> SlotTrim<D> {
             .into_iter()
             .try_for_each(|file| unless_gone(files.disk.remove(&file.path())).map(drop))?;
         allocation.may_have_surplus = false;
-        while let Some(path) = next_remains(allocation, || self.is_converted) {
-            match files.unconverted.remove(path, has_time) {
-                Ok(false) => break,
-                Ok(true) => {}
-                Err(error) => tracing::warn!(%error, disk = files.disk.describe(), "the unused `{path}` stays"),
-            }
-            allocation.remains.pop();
-        }
         Ok(())
     }
 }
@@ -118,9 +98,7 @@ pub(super) fn free_queued<D: Disk>(
 ) -> io::Result<bool> {
     loop {
         let mut ends_zone = false;
-        let freed = if let Some((pg, chunk)) = allocation.files_to_unlink.pop_front() {
-            unless_gone(files.disk.remove(&files.unconverted.path_of(pg, chunk))).map(drop)
-        } else if let Some(punch) = allocation.punches.pop() {
+        let freed = if let Some(punch) = allocation.punches.pop() {
             ends_zone = !allocation.punches.is_within_zone();
             match punch {
                 Punch::Slot(place) => free_slot(files, place),
@@ -144,7 +122,7 @@ pub(super) fn free_queued<D: Disk>(
 /// One slot at a time, because reads of the file wait for a punch.
 fn free_slot<D: Disk>(files: &SlotFiles<D>, place: SlotPlace) -> io::Result<()> {
     let file = files.data.open(place.file, place.size, OpenMode::Existing)?;
-    let punched = file.map_or(Ok(()), |file| file.punch(place.offset_bytes, place.size.bytes().into()));
+    let punched = file.map_or(Ok(()), |file| files.data.clear(place, &file));
     files.data.give_back(place);
     punched
 }
@@ -160,7 +138,7 @@ fn punch_absent<D: Disk>(
     let found = catalog
         .get(&pg)
         .and_then(|(size, chunks)| Some((ChunkKey { pg, chunk, size: *size }, &chunks.get(&chunk)?.home)));
-    let Some((key, home)) = found.filter(|(_, home)| !matches!(home, Home::File(_))) else { return Ok(0..0) };
+    let Some((key, home)) = found else { return Ok(0..0) };
     let hashes = files.hashes(key, home, span.clone(), Waiting::Once).map_err(io::Error::other)?;
     let Some((hashes, blocks)) = hashes.zip(files.open_by_name(key, home, OpenMode::Existing)?) else {
         return Ok(0..0);
@@ -207,9 +185,7 @@ fn sweep<D: Disk>(
     for (pg, size, chunk, base) in chunks.by_ref().take(most.saturating_mul(ENTRIES_PER_SWEPT_CHUNK)) {
         allocation.sweep.last_chunk = Some((pg, chunk));
         let place = files.place_of(ChunkKey { pg, chunk, size }, &base.home);
-        if base.present < size.blocks()
-            && let Some(place) = place.filter(|place| allocation.sweep.files.contains(&place.file))
-        {
+        if base.present < size.blocks() && allocation.sweep.files.contains(&place.file) {
             allocation.punches.add_discard(Zone::of(place), (pg, chunk), 0..size.blocks().into());
         }
         if allocation.punches.discards() >= most {

@@ -19,7 +19,7 @@ impl<D: Disk> Store<D> {
     /// Holds the verified copy of a journalled block in memory if its segment has an unreadable sector. Says whether it does.
     pub(crate) fn patch_journalled(&self, lap: u32, offset: u32, bytes: &[u8]) -> Result<bool> {
         let segment = self.blocks_at(lap)?;
-        // The blocks of an incoming file are aligned, and are rewritten in place.
+        // The blocks of an incoming slot are aligned, and are rewritten in place.
         let Some(lap) = segment.unreadable_lap().filter(|_| !crate::segment::is_tag(lap)) else { return Ok(false) };
         let mut patches = segment.patches();
         patches.retain(|(of, _), _| *of == lap);
@@ -37,7 +37,7 @@ impl<D: Disk> Store<D> {
         if self.checkpoints.is_busy() {
             return Vec::new();
         }
-        self.chunks.cache().damage.take_uncopied()
+        self.damage().take_uncopied()
     }
 
     /// Begins the next segment early if the current one has an unreadable sector, so that a checkpoint can free it.

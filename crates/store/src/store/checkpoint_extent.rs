@@ -16,11 +16,6 @@ use weft_types::{LogPosition, PgId};
 pub(crate) struct Extent(BTreeMap<PgId, LogPosition>);
 
 impl Extent {
-    /// No entry is applied.
-    pub fn nothing<'g>(groups: impl Iterator<Item = &'g Group>) -> Self {
-        Self(groups.map(|group| (group.pg, group.applied)).collect())
-    }
-
     pub fn end_of(&self, group: &Group) -> LogPosition {
         self.0.get(&group.pg).copied().unwrap_or_else(|| apply_to(group))
     }
@@ -43,17 +38,17 @@ impl<D: Disk> Store<D> {
 
     /// Whether checkpoints have found the data device as slow as a hard disk.
     pub fn has_slow_seeks(&self) -> bool {
-        self.slots().is_some_and(|slots| slots.files.seek_window().is_slow())
+        self.slots().files.seek_window().is_slow()
     }
 
     /// Whether checkpoints have found it as fast as flash. A disk whose guests write little is neither.
     pub fn has_fast_seeks(&self) -> bool {
-        self.slots().is_some_and(|slots| slots.files.seek_window().is_fast())
+        self.slots().files.seek_window().is_fast()
     }
 
     /// Whether a job may be punching holes. The file system then makes other reads of that file wait, even those that ask not to.
     pub fn may_be_punching(&self) -> bool {
-        self.has_slots() && self.checkpoints.may_be_punching()
+        self.checkpoints.may_be_punching()
     }
 
     fn checkpoint_bytes(&self) -> u64 {

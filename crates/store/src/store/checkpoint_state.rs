@@ -1,12 +1,11 @@
 //! Which background job of a disk is running, and whether its checkpoints find free space.
 //!
-//! Guarantees: at most one checkpoint, conversion step or trim job runs. Must not know: what the jobs do.
+//! Guarantees: at most one checkpoint or trim job runs. Must not know: what the jobs do.
 
 use weft_types::invariant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Job {
-    /// A step of the conversion counts as one.
     Checkpoint,
     Trim,
 }
@@ -77,9 +76,9 @@ impl CheckpointState {
         self.last = LastOutcome::Unfinished;
     }
 
-    /// In format 5 only a retry releases the ballast, so one is due after the first ENOSPC.
-    pub fn ran_out_of_space(&mut self, has_slots: bool) {
-        self.last = if has_slots && !self.lacked_space() { LastOutcome::Unfinished } else { LastOutcome::DiskFull };
+    /// Only a retry releases the ballast, so one is due after the first ENOSPC.
+    pub fn ran_out_of_space(&mut self) {
+        self.last = if self.lacked_space() { LastOutcome::DiskFull } else { LastOutcome::Unfinished };
     }
 }
 
@@ -88,11 +87,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_of_format_5_gets_one_retry() {
+    fn a_full_disk_gets_one_retry() {
         let mut state = CheckpointState::default();
         let mut attempt = || {
             state.attempt_begins();
-            state.ran_out_of_space(true);
+            state.ran_out_of_space();
             (state.is_unfinished(), state.makes_progress())
         };
         assert_eq!([attempt(), attempt(), attempt()], [(true, true), (false, false), (false, false)]);

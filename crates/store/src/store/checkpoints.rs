@@ -5,21 +5,19 @@
 
 use super::checkpoint_extent::{Extent, apply_to};
 use super::checkpoint_state::Job;
-use super::{Layout, Store, encode};
-use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome, Stored, Writer};
+use super::{Store, encode};
+use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome};
 use crate::damage::Verdict;
 use crate::disk::Disk;
-use crate::error::{Result, StoreError};
-use crate::files::checkpoint::{FileCheckpoint, FileResult};
+use crate::error::{IoContext, Result};
 use crate::group::Group;
-use crate::journal::{NewRecord, mark_body};
+use crate::journal::NewRecord;
 use crate::mutants::{Mutant, planted};
 use crate::plan::{ChunkResult, GroupPlan, Plan, PlannedEntry};
 use crate::record::Kind;
 use crate::removal_archive::{Archived, RemovalArchive};
-use crate::removals::Removed;
 use crate::segment::Tag;
-use crate::slots::{Committed, SlotCheckpoint, SlotTask, Slots};
+use crate::slots::{Committed, SlotCheckpoint, SlotTask};
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +42,7 @@ impl<D: Disk> Store<D> {
         self.checkpoints.attempt_begins();
         self.leave_unreadable_segment()?;
         self.relocate_pinned()?;
-        if !planted(Mutant::KeepEmptyFiles) {
+        if !planted(Mutant::KeepEmptyChunks) {
             for group in self.groups.values_mut() {
                 let left = group.leave_empty().into_iter();
                 self.removals.emptied.extend(left.map(|(chunk, base)| ((group.pg, chunk), (group.chunk_size, base))));
@@ -52,41 +50,14 @@ impl<D: Disk> Store<D> {
         }
         let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied || g.cuts.has_dead_chunks(g.applied));
         let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
-        let to_repair =
-            self.slots().is_some_and(|slots| slots.allocation().needs_commit()) || self.repaired.is_waiting();
-        if !to_apply && !to_free && !to_repair && !self.removals.has_files() && self.incoming.is_empty() {
+        let to_repair = self.slots().allocation().needs_commit() || self.repaired.is_waiting();
+        if !to_apply && !to_free && !to_repair && self.removals.is_empty() && self.incoming.is_empty() {
             self.checkpoints.had_space();
             return Ok(None);
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        let writer = match self.chunks.layout() {
-            Layout::Slots(slots) if self.checkpoints.lacked_space() => {
-                self.slot_writer(slots, SlotTask::ApplyOnFullDisk)
-            }
-            Layout::Slots(slots) => self.slot_writer(slots, SlotTask::Apply),
-            Layout::Files { inventory, .. } => {
-                let files = FileCheckpoint {
-                    cache: Arc::clone(self.chunks.cache()),
-                    inventory: Arc::clone(inventory),
-                    left_over: self.incoming.left_over(),
-                    prunes_directories: self.inodes().is_some_and(|inodes| inodes.free < inodes.total / 2),
-                    sums_up: self.is_large(),
-                };
-                self.mark_for_chunk_files().map(|()| Writer::Files(files))?
-            }
-        };
-        let extent = self.checkpoint_extent();
-        let mut job = self.job(writer, &extent)?;
-        job.plan.incoming = self.incoming.offer(&self.incoming_still_needed(&extent));
-        Ok(Some(job))
-    }
-
-    /// From now on the state file may hold cuts, and releases before feature level 22 cannot read it.
-    pub fn allow_cuts(&mut self) {
-        if self.has_slots() {
-            self.groups.allow_cuts(self.config.cuts_above_chunks);
-        }
+        self.job().map(Some)
     }
 
     /// Whether a checkpoint should remove more dead chunks. It waits for the space of the last ones to be returned, which paces it.
@@ -94,7 +65,7 @@ impl<D: Disk> Store<D> {
     pub fn is_removal_due(&self) -> bool {
         !self.checkpoints.is_busy()
             && self.groups.values().any(|group| group.cuts.has_dead_chunks(group.applied))
-            && self.slots().is_some_and(|slots| !slots.allocation().has_unpunched_slots())
+            && !self.slots().allocation().has_unpunched_slots()
     }
 
     /// The chunks of truncated and deleted objects that checkpoints have yet to remove.
@@ -103,26 +74,13 @@ impl<D: Disk> Store<D> {
         self.groups.values().map(Group::dead_chunks).sum()
     }
 
-    pub(super) fn slot_writer(&self, slots: &Slots<D>, task: SlotTask) -> Writer<D> {
-        Writer::Slots(SlotCheckpoint { slots: slots.clone(), catalog: self.groups.catalog(), task })
-    }
-
-    fn mark_for_chunk_files(&mut self) -> Result<()> {
-        // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
-        let may_adopt = self.incoming.may_be_adopted() && !planted(Mutant::AdoptWithoutMark);
-        // Trailers and the inventory identify a checkpoint by `as_of`. The partial ones of an external journal need no new entry between them.
-        let may_repeat_position = self.has_external_journal() && !planted(Mutant::CheckpointsSharePosition);
-        if may_adopt || may_repeat_position {
-            self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(self.journal.synced()))?;
-            self.journal.want_all_synced();
-        }
-        Ok(())
-    }
-
-    pub(super) fn job(&mut self, writer: Writer<D>, extent: &Extent) -> Result<CheckpointJob<D>> {
+    fn job(&mut self) -> Result<CheckpointJob<D>> {
+        let task = if self.checkpoints.lacked_space() { SlotTask::ApplyOnFullDisk } else { SlotTask::Apply };
+        let writer = SlotCheckpoint { slots: self.slots().clone(), catalog: self.groups.catalog(), task };
+        let extent = &self.checkpoint_extent();
         let sync = self.sync_scope()?;
         let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
-        let may_archive = self.has_slots() && !self.checkpoints.lacked_space();
+        let may_archive = !self.checkpoints.lacked_space();
         let archive = may_archive.then(|| self.groups.begin_archive(self.config.recent_removals)).flatten();
         let repairs = self.repaired.to_write(|pg, chunk| self.stored(self.groups.get(&pg)?, chunk));
         self.repaired.checkpoint_began();
@@ -131,7 +89,7 @@ impl<D: Disk> Store<D> {
             config: self.config.clone(),
             fills_taken: self.ledger.reset_fills_taken(),
             groups: self.groups.values().map(|group| self.plan_group(group, extent.end_of(group))).collect(),
-            incoming: BTreeMap::new(),
+            incoming: self.incoming.offer(&self.incoming_still_needed(extent)),
             removals: self.removals.clone(),
             state: self.disk_state(as_of, extent, archive.as_ref()),
             first_live_before: self.journal.first_live(),
@@ -140,16 +98,8 @@ impl<D: Disk> Store<D> {
             group.checkpointing = group.end;
         }
         self.checkpoints.job_begins(Job::Checkpoint);
-        self.chunks.cache().bump_epoch();
-        Ok(CheckpointJob {
-            deferred: self.journal.backlog.due(),
-            sync,
-            plan,
-            writer,
-            repairs,
-            archive,
-            is_conversion: false,
-        })
+        self.slots().files.bump_epoch();
+        Ok(CheckpointJob { deferred: self.journal.backlog.due(), sync, plan, writer, repairs, archive })
     }
 
     /// By entries that the next checkpoint does not apply.
@@ -175,7 +125,6 @@ impl<D: Disk> Store<D> {
             entries: entries.collect(),
             chunks: Arc::clone(&group.chunks),
             cuts: group.cuts.lists().clone(),
-            chunk_files: group.chunks.len() - group.in_slots,
         }
     }
 
@@ -200,7 +149,7 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// The first lap that is still needed when `applied` is in chunk files.
+    /// The first lap that is still needed when `applied` is in the data files.
     pub(crate) fn wanted_first_live(&self, applied: impl Fn(&Group) -> LogPosition) -> u64 {
         let head = self.journal.head().lap;
         let pinned = self.groups.values().filter_map(|g| g.pinned_lap(applied(g))).min().unwrap_or(head);
@@ -271,7 +220,7 @@ impl<D: Disk> Store<D> {
         self.repaired.checkpoint_ended();
         self.ledger.reset_fills_taken();
         self.ballast.note_released(outcome.ballast_released);
-        self.chunks.cache().bump_epoch();
+        self.slots().files.bump_epoch();
         self.check()?;
         if let Some(to) = outcome.synced {
             for group in self.groups.values_mut() {
@@ -279,20 +228,16 @@ impl<D: Disk> Store<D> {
             }
             self.note_synced(to)?;
         }
-        let no_space =
-            || StoreError::Io { what: "checkpoint".to_owned(), source: std::io::ErrorKind::StorageFull.into() };
         match outcome.result {
-            Ok(applied) => self.take_applied(*applied, outcome.is_conversion)?,
+            Ok(applied) => self.take_applied(*applied),
             Err(CheckpointFailure::Fatal(context, error)) => return Err(self.fail(context, &error)),
             Err(CheckpointFailure::Unwritten) => return self.finish_write(),
-            Err(CheckpointFailure::NoSpace) if outcome.is_conversion => return Err(no_space()),
             Err(CheckpointFailure::NoSpace) => {
-                self.forget_files(&outcome.removed);
-                if !planted(Mutant::KeepRemovedChunk) {
-                    self.removals.unnoted.extend(outcome.removed);
+                self.checkpoints.ran_out_of_space();
+                if self.checkpoints.is_unfinished() {
+                    return Ok(());
                 }
-                self.checkpoints.ran_out_of_space(self.has_slots());
-                return if self.checkpoints.is_unfinished() { Ok(()) } else { Err(no_space()) };
+                return Err(std::io::ErrorKind::StorageFull.into()).during("checkpoint");
             }
         }
         self.debug_check_invariants();
@@ -307,69 +252,34 @@ impl<D: Disk> Store<D> {
         self.checkpoints.is_unfinished()
     }
 
-    fn take_applied(&mut self, applied: Applied, is_conversion: bool) -> Result<()> {
+    fn take_applied(&mut self, applied: Applied) {
         let Applied { groups, first_live, spent, removed_replicas, has_archived, stored } = applied;
+        let Committed { chunks, mut retired, adopted, is_whole } = stored;
         if has_archived {
             self.groups.finish_archive();
         }
-        for (pg, chunk) in self.removals.finish(removed_replicas) {
-            // A read that was prepared before may have opened it again.
-            self.chunks.cache().forget(pg, chunk);
+        self.removals.finish(removed_replicas);
+        chunks.into_iter().for_each(|result| self.take_chunk(&groups, result));
+        if !is_whole {
+            self.chunks.retire(retired);
+            return self.checkpoints.applied_a_part();
         }
-        match stored {
-            Stored::FirstIndex(allocation) => self.take_first_index(allocation)?,
-            Stored::Files(chunks) => {
-                chunks.into_iter().for_each(|result| self.take_file(&groups, result));
-                self.forget_applied(&groups);
-                self.incoming.forget(&spent);
-            }
-            Stored::Slots(Committed { chunks, mut retired, adopted, is_whole }) => {
-                chunks.into_iter().for_each(|result| self.take_paged(&groups, result));
-                if is_whole && !is_conversion {
-                    self.forget_applied(&groups);
-                    let unused = self.incoming.forget(&spent).into_iter();
-                    retired
-                        .slots
-                        .extend(unused.filter(|slot| !adopted.contains(slot) || planted(Mutant::ReuseSlotEarly)));
-                }
-                self.chunks.retire(retired);
-                if !is_whole {
-                    self.checkpoints.applied_a_part();
-                    return Ok(());
-                }
-            }
-        }
-        // A disk that cannot have slots has not replaced its state file.
-        if !is_conversion || self.slots().is_some() {
-            self.journal.recycle_before(first_live);
-            self.after_recycling();
-        }
-        Ok(())
-    }
-
-    fn take_file(&mut self, planned: &Planned, (result, trailer): FileResult) {
-        match (self.chunks.cache().get(result.pg, result.chunk), trailer) {
-            (Some(open), Some(trailer)) => open.set_trailer(trailer),
-            _ if planted(Mutant::KeepOldTrailer) => {}
-            _ => self.chunks.cache().forget(result.pg, result.chunk),
-        }
-        self.take_chunk(planned, result);
-    }
-
-    fn take_paged(&mut self, planned: &Planned, result: ChunkResult) {
-        self.chunks.cache().forget(result.pg, result.chunk);
-        self.chunks.cache().closed().remove((result.pg, result.chunk));
-        if result.base.as_ref().is_some_and(|base| base.is_damaged) {
-            self.chunks.cache().damage.note_lost(result.pg, result.chunk);
-        }
-        self.take_chunk(planned, result);
+        self.forget_applied(&groups);
+        let unused = self.incoming.forget(&spent).into_iter();
+        retired.slots.extend(unused.filter(|slot| !adopted.contains(slot) || planted(Mutant::ReuseSlotEarly)));
+        self.chunks.retire(retired);
+        self.journal.recycle_before(first_live);
+        self.after_recycling();
     }
 
     fn take_chunk(&mut self, planned: &Planned, ChunkResult { pg, chunk, base }: ChunkResult) {
+        if base.as_ref().is_some_and(|base| base.is_damaged) {
+            self.damage().note_lost(pg, chunk);
+        }
         let Some(&(birth, _)) = planned.get(&pg) else { return };
         if let Some(group) = self.groups.get_mut(&pg).filter(|group| group.birth == birth) {
             if base.as_ref().is_some_and(|base| !base.is_damaged) {
-                self.chunks.cache().damage.judge(pg, chunk, Verdict::Mended);
+                self.chunks.slots().files.damage.judge(pg, chunk, Verdict::Mended);
             }
             match base {
                 Some(base) => group.put_chunk(chunk, base),
@@ -399,19 +309,6 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Forgets chunk files that a checkpoint removed before it ended early, as recovery would not find them. The entries that
-    /// remove the chunks are not applied yet, so the overlay goes on hiding what was in them; the checkpoint that applies
-    /// them finds no file to remove, and would take it for lost.
-    fn forget_files(&mut self, removed: &Removed) {
-        for (pg, chunk) in removed {
-            self.chunks.cache().forget(*pg, *chunk);
-            // A replica that was created anew meanwhile has no chunk files yet.
-            if let Some(group) = self.groups.get_mut(pg) {
-                group.drop_chunk(*chunk);
-            }
-        }
-    }
-
     pub(crate) fn after_recycling(&mut self) {
         let first_live = self.journal.first_live();
         let mut entries: usize = self.groups.values().map(|g| g.entries.len()).sum();
@@ -424,7 +321,7 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Checkpoints inline, for tools and tests. With slots it also frees what that has left.
+    /// Checkpoints inline, for tools and tests. It also frees what that has left.
     ///
     /// # Errors
     /// As [`Store::finish_checkpoint`].
@@ -439,9 +336,7 @@ impl<D: Disk> Store<D> {
                 break;
             }
         }
-        if self.slots().is_some() {
-            self.trim_now(super::TrimWork::Queued)?;
-        }
+        self.trim_now(super::TrimWork::Queued)?;
         let Some(job) = self.begin_reserving().filter(|_| self.config.owner_never_waits) else { return Ok(()) };
         job.run();
         self.refresh_space()

@@ -1,7 +1,7 @@
 //! Leaving writes to another thread, and making good one that failed there (design 6.2).
 //!
 //! Guarantees: only entries, marks and commit points are deferred; the backlog is bounded, and empty while the store does not defer; an
-//! incoming file that cannot be written costs no entry and no disk. Must not know: when deferring pays, and threads.
+//! incoming slot that cannot be written costs no entry and no disk. Must not know: when deferring pays, and threads.
 
 use crate::backlog::{Due, Write};
 use crate::disk::Disk;
@@ -113,7 +113,7 @@ impl<D: Disk> Store<D> {
         if self.is_backlog_full(more_bytes) { self.stop_deferring() } else { Ok(()) }
     }
 
-    /// Journals the blocks that their incoming files did not take. A replay ends at the first record of such an entry unless a mark covers it,
+    /// Journals the blocks that their incoming slots did not take. A replay ends at the first record of such an entry unless a mark covers it,
     /// so nothing behind that record counts before the mark is durable.
     fn rescue(&mut self, failed: &[Arc<Write<D::File>>]) -> Result<()> {
         for write in failed {

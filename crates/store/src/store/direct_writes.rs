@@ -1,12 +1,11 @@
-//! Which writes go to incoming slots or files, and putting them there.
+//! Which writes go to incoming slots, and putting them there.
 //!
-//! Guarantees: every write can go to the journal instead, and does after any doubt or error. Bounded: files, their bytes, and the files that one
+//! Guarantees: every write can go to the journal instead, and does after any doubt or error. Bounded: slots, their bytes, and the slots that one
 //! sync has to wait for. Must not know: replay.
 
 use crate::backlog::Write;
 use crate::disk::{Disk, OpenMode};
-use crate::files::chunk_file::Trailer;
-use crate::incoming::{Format, SpareOrder, spares};
+use crate::mutants::{Mutant, planted};
 use crate::segment::Tag;
 use crate::store::{Readers, Store};
 use std::collections::BTreeSet;
@@ -14,35 +13,29 @@ use std::io;
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
 
-const MAX_FILES: usize = 256;
-const MAX_UNSYNCED_FILES: usize = 32;
-/// Over a chunk that has a file, a stream begins with a write that is so many times larger.
+const MAX_SLOTS: usize = 256;
+const MAX_UNSYNCED_SLOTS: usize = 32;
+/// Over a chunk that is stored, a stream begins with a write that is so many times larger.
 const OVERWRITE_FACTOR: u16 = 4;
-/// After so many syncs in a row that did not pay, large writes go to the journal for a while: somebody flushes often, and waits for each file.
+/// After so many syncs in a row that did not pay, large writes go to the journal for a while: somebody flushes often, and waits for each slot.
 const POOR_SYNCS: u32 = 2;
 /// That while, in units of `direct_sync_bytes`.
 const PAUSE_FACTOR: u64 = 32;
 
 impl<D: Disk> Store<D> {
-    /// What lies in incoming files may need its room twice.
-    pub(super) fn has_room_for_incoming(&self) -> bool {
-        let most_files = (MAX_FILES + self.config.spare_files) as u64;
-        self.inodes().is_none_or(|inodes| inodes.free > most_files || self.has_slots())
-            && self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes())
-                >= 2 * self.journal.total_bytes()
+    /// What lies in incoming slots may need its room twice.
+    fn has_room_for_incoming(&self) -> bool {
+        self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes()) >= 2 * self.journal.total_bytes()
     }
 
-    /// Puts the blocks of an entry into an incoming slot or file if that pays.
+    /// Puts the blocks of an entry into an incoming slot if that pays.
     pub(crate) fn write_directly(&mut self, pg: PgId, entry: &Entry, readers: Readers) -> Option<Tag> {
         let Effect::Write { chunk, range, .. } = entry.header.effect else { return None };
         if range.count < self.config.direct_blocks || readers == Readers::ClientsAndLaggard {
             return None;
         }
-        if self.incoming.is_draining || self.has_slots() && self.is_data_device_slow() {
-            return None;
-        }
-        if self.incoming.format != Format::Raised {
-            self.incoming.wants_spares |= self.incoming.format == Format::ToBeRaised;
+        // Incoming slots lie on the data device, so each flush would wait for it.
+        if self.has_external_journal() && !planted(Mutant::DirectWritesToSlowDisk) {
             return None;
         }
         let bytes = entry.data.len() as u64;
@@ -53,15 +46,15 @@ impl<D: Disk> Store<D> {
         if self.incoming.bytes + bytes > self.journal.total_bytes() || !self.has_room_for_incoming() {
             return None;
         }
-        let tag = self.file_with_room(pg, chunk, range).or_else(|| self.begin_file(pg, chunk, range))?;
+        let tag = self.slot_with_room(pg, chunk, range).or_else(|| self.begin_slot(pg, chunk, range))?;
         self.incoming.count_bytes(tag, bytes);
         self.incoming.pace.unsynced_bytes += bytes;
-        let held = self.incoming.files.get_mut(&tag)?;
+        let held = self.incoming.slots.get_mut(&tag)?;
         held.is_unread = readers == Readers::Nobody;
         // Also after an error, for nobody knows what these blocks hold then.
         held.written.as_mut()?.extend(range.blocks().map(|block| block.0));
         held.written_at = self.journal.head();
-        let segment = &held.file.segment;
+        let segment = &held.segment;
         let offset = u32::from(range.first.0) * BLOCK_SIZE as u32;
         if self.journal.is_deferring {
             self.journal.backlog.push(Write {
@@ -76,39 +69,35 @@ impl<D: Disk> Store<D> {
             return Some(tag);
         }
         let written = segment.file.write_at(&entry.data, offset.into());
-        self.unless_failed(written).map(|()| tag)
-    }
-
-    fn unless_failed<T>(&mut self, result: io::Result<T>) -> Option<T> {
-        result.inspect_err(|error| self.pause_direct_writes(error)).ok()
+        written.inspect_err(|error| self.pause_direct_writes(error)).ok().map(|()| tag)
     }
 
     pub(crate) fn pause_direct_writes(&mut self, error: &io::Error) {
-        tracing::warn!(%error, disk = %self.disk.describe(), "an incoming file cannot be written: the journal takes large writes for a while");
+        tracing::warn!(%error, disk = %self.disk.describe(), "an incoming slot cannot be written: the journal takes large writes for a while");
         self.incoming.pace.pause_bytes = PAUSE_FACTOR * self.config.direct_sync_bytes;
     }
 
-    fn file_with_room(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
+    fn slot_with_room(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
         let tag = *self.incoming.open.get(&(pg, chunk))?;
-        let next = self.incoming.files.get(&tag)?.written.as_ref()?.range(range.first.0..).next();
+        let next = self.incoming.slots.get(&tag)?.written.as_ref()?.range(range.first.0..).next();
         next.is_none_or(|block| u32::from(*block) >= range.end()).then_some(tag)
     }
 
-    fn begin_file(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
+    fn begin_slot(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
         let (incoming, synced) = (&self.incoming, self.journal.synced());
         let is_first = self.group(pg).ok()?.base(chunk).is_none() && !incoming.open.contains_key(&(pg, chunk));
         let begins_stream = range.first.0 == 0 && range.count / OVERWRITE_FACTOR >= self.config.direct_blocks;
-        let unsynced = incoming.files.values().filter(|held| held.written_at >= synced);
-        if !(is_first || begins_stream) || incoming.files.len() >= MAX_FILES || unsynced.count() >= MAX_UNSYNCED_FILES {
+        let unsynced = incoming.slots.values().filter(|held| held.written_at >= synced);
+        if !(is_first || begins_stream) || incoming.slots.len() >= MAX_SLOTS || unsynced.count() >= MAX_UNSYNCED_SLOTS {
             return None;
         }
-        let tag = if self.has_slots() { self.take_slot(pg) } else { self.take_spare_file() }?;
+        let tag = self.take_slot(pg)?;
         self.incoming.open.insert((pg, chunk), tag);
         Some(tag)
     }
 
     fn take_slot(&mut self, pg: PgId) -> Option<Tag> {
-        let data = &self.slots()?.files.data;
+        let data = &self.slots().files.data;
         let place = data.take(pg.volume, self.group(pg).ok()?.chunk_size)?;
         let open =
             || data.opens_at_once(place).then(|| data.open(place.file, place.size, OpenMode::Existing).ok()?)?;
@@ -117,43 +106,7 @@ impl<D: Disk> Store<D> {
             data.want_spares();
             return None;
         };
-        Some(self.incoming.hold_slot(place, &file, Some(BTreeSet::new()), self.journal.head()))
-    }
-
-    fn take_spare_file(&mut self) -> Option<Tag> {
-        let (number, file) = self.incoming.spares.take().or_else(|| {
-            // Making a file may wait for the directory.
-            if self.is_deferring() && self.config.spare_files > 0 {
-                self.incoming.wants_spares = true;
-                return None;
-            }
-            let number = self.next_incoming_number();
-            Some((number, self.unless_failed(spares::create(&self.disk, number, self.longest_file_bytes()))?))
-        })?;
-        self.incoming.wants_spares = true;
-        Some(self.incoming.hold(number, file, Some(BTreeSet::new()), self.journal.head()))
-    }
-
-    /// A spare is made before its chunk is known. The checkpoint that adopts it sets the exact length.
-    fn longest_file_bytes(&self) -> u64 {
-        self.volumes().map(|(_, size)| Trailer::file_bytes(size)).max().unwrap_or(0)
-    }
-
-    pub(super) fn next_incoming_number(&self) -> u64 {
-        u64::from(self.journal.life()) << 32 | u64::from(self.incoming.count)
-    }
-
-    /// For a sync that begins. Only one runs at a time, so no earlier order is still being made.
-    pub(crate) fn order_spares(&mut self) -> Option<SpareOrder<D>> {
-        if !std::mem::take(&mut self.incoming.wants_spares) {
-            return None;
-        }
-        let mut numbers = Vec::new();
-        for _ in self.incoming.spares.count()..self.config.spare_files {
-            numbers.push(self.next_incoming_number());
-            self.incoming.count = self.incoming.count.wrapping_add(1);
-        }
-        Some(self.incoming.spares.order(self.disk.plain().clone(), numbers, self.longest_file_bytes()))
+        Some(self.incoming.hold(place, &file, Some(BTreeSet::new()), self.journal.head()))
     }
 
     /// A sync of the journal begins.

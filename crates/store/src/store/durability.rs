@@ -3,11 +3,9 @@
 //! Responsible for: what a sync covers. Guarantees: durable positions rise only after a sync returned. Must not know: threads; jobs run
 //! wherever the owner likes.
 
-use super::format_raise::FormatRaise;
 use crate::backlog::{Due, Unwritten};
 use crate::disk::Disk;
 use crate::error::{IoContext as _, Result, StoreError};
-use crate::incoming::SpareOrder;
 use crate::journal::{NewRecord, SyncScope, mark_body};
 use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
@@ -19,15 +17,12 @@ use weft_types::{LogPosition, PgId};
 pub struct SyncJob<D: Disk> {
     deferred: Option<Due<D::File>>,
     scope: SyncScope<D>,
-    format: Option<Box<FormatRaise<D>>>,
-    spares: Option<SpareOrder<D>>,
 }
 
 /// How a sync ended. Goes back to `finish_sync`.
 #[derive(Debug)]
 pub struct SyncOutcome {
     to: JournalPosition,
-    format_raised: Option<Result<()>>,
     result: std::result::Result<std::io::Result<()>, Unwritten>,
 }
 
@@ -35,11 +30,9 @@ impl<D: Disk> SyncJob<D> {
     /// One fdatasync per segment with unsynced records. Blocking.
     #[must_use]
     pub fn run(self) -> SyncOutcome {
-        let format_raised = self.format.as_deref().map(FormatRaise::run);
-        self.spares.into_iter().for_each(SpareOrder::run);
         let written = self.deferred.iter().try_for_each(Due::write);
         let result = written.map(|()| self.scope.run_for_job());
-        SyncOutcome { to: self.scope.to, format_raised, result }
+        SyncOutcome { to: self.scope.to, result }
     }
 }
 
@@ -87,7 +80,7 @@ impl<D: Disk> Store<D> {
 
     pub(super) fn sync_scope(&mut self) -> Result<Option<SyncScope<D>>> {
         self.write_staged()?;
-        let incoming = self.incoming.scope(&self.disk, self.journal.synced());
+        let incoming = self.incoming.scope(self.journal.synced());
         Ok(self.journal.sync_scope().map(|scope| SyncScope { incoming, ..scope }))
     }
 
@@ -111,8 +104,7 @@ impl<D: Disk> Store<D> {
         }
         self.journal.sync_begins();
         let deferred = (!planted(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
-        let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
-        Ok(Some(SyncJob { deferred, scope, format, spares }))
+        Ok(Some(SyncJob { deferred, scope }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.
@@ -122,7 +114,6 @@ impl<D: Disk> Store<D> {
     pub fn finish_sync(&mut self, outcome: SyncOutcome) -> Result<()> {
         self.journal.sync_ended();
         self.check()?;
-        outcome.format_raised.map_or(Ok(()), |raised| self.finish_format_raise(raised))?;
         // A rescue syncs all that this job was to sync.
         let Ok(result) = outcome.result else { return self.finish_write() };
         if let Err(error) = result.during("journal sync failed") {

@@ -39,7 +39,7 @@ impl<D: Disk> Store<D> {
         tracing::error!(disk = %self.disk.describe(), reason, "a disk is out of space, and has to be opened again");
         // After a failed writeback the cache shows pages that the device does not have.
         self.journal.drop_cached_pages();
-        self.incoming.files.values().for_each(|held| held.file.segment.file.drop_cached_pages());
+        self.incoming.slots.values().for_each(|held| held.segment.file.drop_cached_pages());
         self.failure = Some(Failure { reason: reason.clone(), is_for_space: true });
         StoreError::Poisoned { reason }
     }

@@ -18,14 +18,14 @@ pub struct KnownDamage {
 impl<D: Disk> Store<D> {
     #[must_use]
     pub fn known_damage(&self) -> KnownDamage {
-        let damage = &self.chunks.cache().damage;
+        let damage = self.damage();
         let with_lost_hashes: usize = self.pgs().map(|pg| self.with_lost_hashes(pg, ChunkId::FIRST).count()).sum();
         let chunks = with_lost_hashes + damage.suspects().len();
         KnownDamage { chunks: chunks as u64, hollow_files: damage.hollow_files() as u64 }
     }
 
     fn with_lost_hashes(&self, pg: PgId, from: ChunkId) -> impl Iterator<Item = ChunkId> {
-        let lost = self.chunks.cache().damage.lost_from(pg, from).filter(|(_, verdict)| *verdict != Verdict::Mended);
+        let lost = self.damage().lost_from(pg, from).filter(|(_, verdict)| *verdict != Verdict::Mended);
         lost.map(|(chunk, _)| chunk).filter(move |chunk| self.chunk_info(pg, *chunk).is_some())
     }
 
@@ -33,12 +33,6 @@ impl<D: Disk> Store<D> {
     #[must_use]
     pub fn chunks_with_lost_hashes(&self, pg: PgId, from: ChunkId, limit: usize) -> Vec<ChunkId> {
         if self.seems_damaged(pg) { self.with_lost_hashes(pg, from).take(limit).collect() } else { Vec::new() }
-    }
-
-    /// Whether writing a block whose hash is lost makes it known again. A chunk file that has lost its trailer has to be deleted first.
-    #[must_use]
-    pub fn takes_rewrites(&self, pg: PgId) -> bool {
-        self.has_slots() && self.groups.get(&pg).is_some_and(|group| group.in_slots == group.chunks.len())
     }
 
     /// Renews the verdict on a chunk that had lost hashes, and may have been rewritten since. It reads nothing after [`Self::has_hashes`].
@@ -51,29 +45,29 @@ impl<D: Disk> Store<D> {
     /// A block of this chunk did not verify. The chunk counts as damaged until [`Self::clear_suspect`].
     pub fn suspect(&self, pg: PgId, chunk: ChunkId) {
         if self.groups.contains_key(&pg) {
-            self.chunks.cache().damage.suspect(pg, chunk);
+            self.damage().suspect(pg, chunk);
         }
     }
 
     /// All blocks of this chunk have been verified or repaired since.
     pub fn clear_suspect(&self, pg: PgId, chunk: ChunkId) {
-        self.chunks.cache().damage.suspects().remove(&(pg, chunk));
+        self.damage().suspects().remove(&(pg, chunk));
     }
 
     #[must_use]
     pub fn is_suspect(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.chunks.cache().damage.suspects().contains(&(pg, chunk))
+        self.damage().suspects().contains(&(pg, chunk))
     }
 
     #[must_use]
     pub fn has_suspects(&self, pg: PgId) -> bool {
-        self.chunks.cache().damage.suspects().range((pg, ChunkId::FIRST)..=(pg, ChunkId::LAST)).next().is_some()
+        self.damage().suspects().range((pg, ChunkId::FIRST)..=(pg, ChunkId::LAST)).next().is_some()
     }
 
     /// At most `limit` of them, in order.
     #[must_use]
     pub fn suspects_after(&self, last: Option<(PgId, ChunkId)>, limit: usize) -> Vec<(PgId, ChunkId)> {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.chunks.cache().damage.suspects().range((from, Bound::Unbounded)).take(limit).copied().collect()
+        self.damage().suspects().range((from, Bound::Unbounded)).take(limit).copied().collect()
     }
 }

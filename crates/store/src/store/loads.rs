@@ -80,7 +80,7 @@ impl<D: Disk> LoadJob<D> {
         let hashes = self.chunks.into_iter().map(|(base, stored)| {
             let hashes = stored.hashes(stored.whole(), Waiting::Allowed).unwrap_or_else(|error| {
                 tracing::warn!(pg = %stored.key.pg, chunk = %stored.key.chunk, %error, "the hashes of a chunk cannot be read");
-                Hashes::Gone
+                Hashes::Unreadable
             });
             (stored.key.chunk, base, hashes)
         });
@@ -131,7 +131,7 @@ impl<D: Disk> Store<D> {
     /// As [`Self::is_damaged`], without a read. Of a chunk whose hashes have to be loaded, the last verdict counts meanwhile.
     pub fn seems_damaged(&self, pg: PgId) -> bool {
         let Some(group) = self.groups.get(&pg) else { return false };
-        self.chunks.cache().damage.lost_of(pg).any(|(chunk, verdict)| {
+        self.damage().lost_of(pg).any(|(chunk, verdict)| {
             if self.hold_hashes(group, chunk) {
                 return self.judge_damage(group, chunk);
             }

@@ -1,6 +1,6 @@
 //! The store of one disk: what its owner calls.
 //!
-//! Responsible for: putting journal, groups, chunk files and checkpoint together. Guarantees: memory changes only after
+//! Responsible for: putting journal, groups, slots and checkpoint together. Guarantees: memory changes only after
 //! the journal has the record; after a failed sync nothing is accepted any more. Must not know: replication's rules.
 
 mod bad_sectors;
@@ -8,14 +8,10 @@ mod checkpoint_extent;
 mod checkpoint_state;
 mod checkpoints;
 mod chunk_storage;
-mod conversion;
 mod deferring;
-mod direct_replay;
 mod direct_writes;
 mod durability;
 mod failure;
-mod find_chunks;
-mod format_raise;
 mod invariants;
 mod known_damage;
 mod loads;
@@ -27,7 +23,6 @@ mod room;
 mod slot_replay;
 mod trims;
 
-pub use conversion::Conversion;
 pub use deferring::WriteJob;
 pub use durability::{SyncJob, SyncOutcome};
 pub use known_damage::KnownDamage;
@@ -41,10 +36,10 @@ pub use trims::{TrimJob, TrimOutcome, TrimWork};
 
 use crate::ballast::Ballast;
 use crate::config::StoreConfig;
+use crate::damage::Damage;
 use crate::disk::{Disk, Waiting};
 use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{Result, StoreError};
-use crate::files::chunk_file::ChunkCache;
 use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inodes::Inodes;
@@ -52,19 +47,19 @@ use crate::journal::{Journal, NewRecord};
 use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{HEADER_BYTES, Header, Kind, Place};
-use crate::removals::{PendingRemovals, RemovedReplica};
+use crate::removals::PendingRemovals;
 use crate::repaired_blocks::RepairedBlocks;
 use crate::replicas::Replicas;
 use crate::segment::{Segment, read_segment};
 use crate::shared_syncs::SharedDisk;
 use crate::slots::Slots;
 use crate::space::{Space, SpaceLedger};
-use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
+use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::store::room::APPEND_LEAVES_SEGMENTS;
 use crate::superblock::{Identity, Superblock};
 use bytes::Bytes;
 use checkpoint_state::CheckpointState;
-use chunk_storage::{ChunkStorage, Layout};
+use chunk_storage::ChunkStorage;
 use failure::Failure;
 use serde::Serialize;
 use std::borrow::Borrow;
@@ -112,7 +107,7 @@ pub enum Readers {
 /// How full the journal is.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
 pub struct JournalPressure {
-    /// From the oldest entry that is not in a chunk file to the head, and what lies in incoming files.
+    /// From the oldest entry that is not applied to the head, and what lies in incoming slots.
     pub unapplied_bytes: u64,
     /// From the oldest segment not yet free to the head.
     pub used_bytes: u64,
@@ -165,7 +160,7 @@ impl<D: Disk> Store<D> {
         self.home.stamp(&self.disk, self.superblock.identity.disk, &mut self.ballast, &self.config)
     }
 
-    pub(crate) const fn slots(&self) -> Option<&Slots<D>> {
+    pub(crate) const fn slots(&self) -> &Slots<D> {
         self.chunks.slots()
     }
 
@@ -177,8 +172,8 @@ impl<D: Disk> Store<D> {
         &self.config
     }
 
-    pub(crate) const fn chunk_cache(&self) -> &Arc<ChunkCache<D>> {
-        self.chunks.cache()
+    pub(crate) fn damage(&self) -> &Damage {
+        &self.slots().files.damage
     }
 
     #[cfg(test)]
@@ -261,31 +256,22 @@ impl<D: Disk> Store<D> {
         let size = self.groups.chunk_size(pg.volume)?;
         let mark = self.journal_record(Kind::CreateGroup, pg, &[])?;
         self.groups.create(pg, size, GroupSnapshot::default());
-        self.slots().into_iter().for_each(|slots| slots.files.data.want_spares());
+        self.slots().files.data.want_spares();
         Ok(mark)
     }
 
-    /// Removes a replica with all its data. Files go with the next checkpoint.
+    /// Removes a replica with all its data. Its space returns after the next checkpoint.
     ///
     /// # Errors
     /// When there is no such replica.
     pub fn remove_pg(&mut self, pg: PgId) -> Result<JournalMark> {
         self.group(pg)?;
         let mark = self.journal_record(Kind::RemoveGroup, pg, &[])?;
-        self.drop_group(pg);
-        Ok(mark)
-    }
-
-    pub(crate) fn drop_group(&mut self, pg: PgId) {
-        let (birth, size, chunks) = match self.groups.remove(&pg) {
-            Some(group) => (group.birth, group.chunk_size, group.chunks),
-            // Only its directory may be left.
-            None => (0, ChunkSize::DEFAULT, Arc::default()),
-        };
-        self.removals.replicas.push(RemovedReplica { pg, birth, size, chunks });
-        self.chunks.cache().forget_group(pg);
+        self.removals.replicas.extend(self.groups.remove(pg));
+        self.damage().forget_group(pg);
         self.repaired.forget_group(pg);
-        self.chunks.cache().bump_epoch();
+        self.slots().files.bump_epoch();
+        Ok(mark)
     }
 
     pub fn pgs(&self) -> impl Iterator<Item = PgId> {
@@ -366,20 +352,18 @@ impl<D: Disk> Store<D> {
             let (body, after) = rest.split_at(*size);
             rest = after;
             let incoming = self.write_directly(pg, entry, readers);
-            let direct = incoming.and_then(|tag| self.incoming.record_of(tag, body));
-            let (kind, data) = direct.as_ref().map_or((Kind::Entry, &entry.data[..]), |(kind, place)| (*kind, place));
+            let direct = incoming.and_then(|tag| self.incoming.record_data(tag, body));
+            let (kind, data) = direct.as_ref().map_or((Kind::Entry, &entry.data[..]), |slot| (Kind::SlotEntry, slot));
             let at = match self.journal.put(&NewRecord { kind, pg, body, data }) {
                 Ok(at) => at,
                 Err(error) => return Err(self.fail("journal append failed midway: ", &error)),
             };
             let data_at = (HEADER_BYTES + size) as u32;
             let group = self.group_mut(pg)?;
-            let owed_before = group.inodes_owed();
             group.append(&entry.header, EntryRef { incoming, ..EntryRef::new(&entry.header, at, data_at) });
             let newest = group.fills.back().filter(|(position, _)| *position == entry.header.position);
             let fill_bytes = newest.map_or(0, |(_, bytes)| *bytes);
-            let inodes = group.inodes_owed() - owed_before;
-            self.ledger.note_entry(at.lap, fill_bytes, inodes);
+            self.ledger.note_entry(at.lap, fill_bytes);
         }
         self.journal.note_staged();
         if self.journal.staged_bytes() > self.config.staged_bytes { self.write_staged() } else { Ok(()) }
@@ -397,7 +381,7 @@ impl<D: Disk> Store<D> {
         Ok(self.group(pg)?.committed)
     }
 
-    /// Everything up to here is in chunk files, synced.
+    /// Everything up to here is in the data files, synced.
     pub fn applied(&self, pg: PgId) -> Result<LogPosition> {
         Ok(self.group(pg)?.applied)
     }
@@ -504,13 +488,13 @@ impl<D: Disk> Store<D> {
         waiting.or_else(|| self.blocks_at(lap).ok()?.patch_at(offset).filter(|_| length == BLOCK_SIZE))
     }
 
-    /// The segment of a lap, or the incoming file of a tag.
+    /// The segment of a lap, or the incoming slot of a tag.
     pub(crate) fn blocks_at(&self, lap: u32) -> Result<&Arc<Segment<D::File>>> {
         if !crate::segment::is_tag(lap) {
             return Ok(self.journal.segment(lap.into()));
         }
         let gone = || StoreError::Corrupt {
-            file: "an incoming file".to_owned(),
+            file: "an incoming slot".to_owned(),
             what: "it was given up too early".to_owned(),
         };
         self.incoming.segment(lap).ok_or_else(gone)
@@ -592,7 +576,7 @@ impl<D: Disk> Store<D> {
         Ok(mark)
     }
 
-    /// Entries up to here may go to chunk files, and can never be cut again. Only rises; journalled with the next sync.
+    /// Entries up to here may go to the data files, and can never be cut again. Only rises; journalled with the next sync.
     ///
     /// # Errors
     /// When the position lies behind the log's end.
@@ -618,20 +602,8 @@ impl<D: Disk> Store<D> {
     pub fn save_replica_state(&mut self, pg: PgId, state: &ReplicaState) -> Result<JournalMark> {
         self.group(pg)?;
         let mark = self.journal_value(Kind::ReplicaState, pg, state)?;
-        self.take_state(pg, state.clone())?;
+        self.group_mut(pg)?.take_state(state.clone());
         Ok(mark)
-    }
-
-    pub(crate) fn take_state(&mut self, pg: PgId, state: ReplicaState) -> Result<()> {
-        let knows_all = planted(Mutant::CopyKnowsAll);
-        let group = self.group_mut(pg)?;
-        let completed =
-            group.state.completeness == Completeness::Partial && state.completeness == Completeness::Complete;
-        if completed && !knows_all {
-            group.forget_until_complete();
-        }
-        group.state = state;
-        Ok(())
     }
 
     pub fn dedupe(&self, pg: PgId) -> Result<&DedupeTable> {
@@ -699,7 +671,7 @@ impl<D: Disk> Store<D> {
         self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes()
     }
 
-    /// The inodes that chunks may have. `None` when the file system sets no limit.
+    /// The inodes that data files may have. `None` when the file system sets no limit.
     pub fn inodes(&self) -> Option<Inodes> {
         self.ledger.inodes()
     }
@@ -711,7 +683,7 @@ impl<D: Disk> Store<D> {
         self.ledger.total_bytes().saturating_sub(never)
     }
 
-    /// Bytes of entries that may be admitted now: what chunk files and journal are sure to take (design 5.10).
+    /// Bytes of entries that may be admitted now: what data files and journal are sure to take (design 5.10).
     pub fn credits(&self) -> u64 {
         if self.failure.is_some() {
             return 0;

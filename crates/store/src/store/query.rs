@@ -23,7 +23,7 @@ use weft_types::{
     TruncateGeneration,
 };
 
-/// Of a disk, also where no trailers of closed files are kept.
+/// Of a disk, also where no hashes are cached.
 const LEAST_LAYER_MAP_BYTES: usize = 1 << 20;
 
 /// Presence and hashes of a chunk's blocks, journalled ones included.
@@ -115,7 +115,7 @@ impl<D: Disk> Store<D> {
             size: group.chunk_size,
             stored,
             parts,
-            epoch: self.chunks.cache().epoch(),
+            epoch: self.slots().files.epoch(),
             reader: self.chunks.reader(),
             trust: trust(),
             below: Vec::new(),
@@ -148,7 +148,7 @@ impl<D: Disk> Store<D> {
             }
             return Ok(job);
         }
-        // Trailers tell all only of chunks that have nothing in the journal.
+        // Stored hashes tell all only of chunks that have nothing in the journal.
         let mut is_mappable = (LEAST_LAYERS..=MAX_LAYERS).contains(&lineage.0.len())
             && lineage.0.iter().all(|below| below.layer < chunk.object.layer());
         let mut places = Vec::new();
@@ -160,8 +160,8 @@ impl<D: Disk> Store<D> {
             }
         }
         if is_mappable {
-            // A map has a byte for each block, and a trailer has 16. So the maps take an eighth of what the trailers may.
-            let bytes = (self.config.closed_trailer_bytes / 8).max(LEAST_LAYER_MAP_BYTES) / self.groups.len();
+            // A map has a byte for each block, and a hash has 8. So the maps take an eighth of what the cached hashes may.
+            let bytes = (self.config.hash_cache_bytes / 8).max(LEAST_LAYER_MAP_BYTES) / self.groups.len();
             let begun = maps.get(chunk, lineage).cloned();
             let map = begun.unwrap_or_else(|| maps.begin(chunk, lineage, bytes / usize::from(size.blocks())));
             job.to_map = Some((map, places));
@@ -209,7 +209,7 @@ impl<D: Disk> Store<D> {
     /// Hashes of all blocks. Reading them may wait for the disk when the chunk is cold.
     ///
     /// # Errors
-    /// When the chunk's file cannot be read.
+    /// When the chunk's hashes cannot be read.
     pub fn block_hashes(&self, pg: PgId, chunk: ChunkId) -> Result<ChunkHashes> {
         let group = self.group(pg)?;
         let whole = BlockRange::new(BlockIndex(0), group.chunk_size.blocks());
@@ -230,7 +230,7 @@ impl<D: Disk> Store<D> {
     /// for the disk as `block_hashes` does.
     ///
     /// # Errors
-    /// When the chunk's file cannot be read.
+    /// When the chunk's hashes cannot be read.
     pub fn absent_blocks(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<u16> {
         let found = self.blocks_found(pg, chunk, range)?;
         Ok(found.iter().filter(|found| matches!(found, Found::Nothing | Found::Hole | Found::Unknown)).count() as u16)
@@ -289,12 +289,7 @@ impl<D: Disk> Store<D> {
         changes.chunks.extend(self.changed(pg, |version| version > since)?);
         // Nobody knows when these changed.
         changes.chunks.extend(
-            self.chunks
-                .cache()
-                .damage
-                .lost_of(pg)
-                .map(|(chunk, _)| chunk)
-                .filter(|chunk| self.chunk_info(pg, *chunk).is_some()),
+            self.damage().lost_of(pg).map(|(chunk, _)| chunk).filter(|chunk| self.chunk_info(pg, *chunk).is_some()),
         );
         changes.chunks.sort_unstable();
         changes.chunks.dedup();
@@ -304,7 +299,7 @@ impl<D: Disk> Store<D> {
     /// Whether hashes of the chunk were found to be lost, so that its version proves nothing.
     #[must_use]
     pub fn has_lost_hashes(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.chunks.cache().damage.is_noted(pg, chunk)
+        self.damage().is_noted(pg, chunk)
     }
 
     /// The part of [`Self::chunks_changed_since`] that comes from removals. It walks over no chunks.
@@ -330,7 +325,7 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn is_damaged(&self, pg: PgId) -> Result<bool> {
         let group = self.group(pg)?;
-        Ok(self.chunks.cache().damage.lost_of(pg).any(|(chunk, _)| self.judge_damage(group, chunk)))
+        Ok(self.damage().lost_of(pg).any(|(chunk, _)| self.judge_damage(group, chunk)))
     }
 
     /// Whether a chunk that was noted as lost still is.
@@ -341,12 +336,12 @@ impl<D: Disk> Store<D> {
         let is_damaged =
             summary.exists && self.blocks_found(pg, chunk, whole).map_or(true, |found| found.contains(&Found::Unknown));
         if is_damaged {
-            self.chunks.cache().damage.judge(pg, chunk, Verdict::Damaged(summary.version));
+            self.damage().judge(pg, chunk, Verdict::Damaged(summary.version));
         } else if group.overlay.contains_key(&chunk) || group.cuts.is_among_dead(chunk) {
             // What the journal says of it may still be cut.
-            self.chunks.cache().damage.judge(pg, chunk, Verdict::Mended);
+            self.damage().judge(pg, chunk, Verdict::Mended);
         } else {
-            self.chunks.cache().damage.found_again(pg, chunk);
+            self.damage().found_again(pg, chunk);
         }
         is_damaged
     }
@@ -384,7 +379,7 @@ impl<D: Disk> Store<D> {
         stored.or_else(journalled).map(|summary| summary.generation)
     }
 
-    /// What the chunk files of a replica hold, as of the last checkpoint.
+    /// What the stored chunks of a replica hold, as of the last checkpoint.
     ///
     /// # Errors
     /// When there is no such replica.
@@ -392,7 +387,7 @@ impl<D: Disk> Store<D> {
         Ok(self.group(pg)?.totals.all.blocks * BLOCK_SIZE as u64)
     }
 
-    /// What the chunk files of all replicas would hold if none were sparse. Walks over no chunks.
+    /// What the stored chunks of all replicas would hold if none were sparse. Walks over no chunks.
     pub fn most_bytes_in_files(&self) -> u64 {
         self.groups.values().map(|group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes())).sum()
     }

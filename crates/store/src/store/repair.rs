@@ -95,7 +95,7 @@ impl<D: Disk> Store<D> {
             Whereabouts::Journal(found) => Some((self.blocks_at(found.lap)?.file.clone(), found.offset.into())),
             Whereabouts::File | Whereabouts::FileOrZero => {
                 match (self.blocks_found(pg, chunk, BlockRange::new(block, 1))?[0], self.stored(group, chunk)) {
-                    (Found::Content(expected), Some(_)) if expected == hash && self.holds_repairs() => {
+                    (Found::Content(expected), Some(_)) if expected == hash && self.config.owner_never_waits => {
                         self.repaired.hold((pg, chunk, block), hash, bytes);
                         return Ok((Repaired::Done, None));
                     }
@@ -112,10 +112,6 @@ impl<D: Disk> Store<D> {
             Err(error) if error.is_no_space() => Ok((Repaired::Unknown, None)),
             written => written.map(|()| (Repaired::Done, Some(RepairSync(file)))),
         }
-    }
-
-    const fn holds_repairs(&self) -> bool {
-        self.config.owner_never_waits && self.has_slots()
     }
 
     /// # Errors

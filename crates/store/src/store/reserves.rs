@@ -7,10 +7,12 @@ use crate::ballast::Ballast;
 use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
+use crate::journal_home::JournalHome;
 use crate::layout::{HASHES_FILE, INDEX_FILES, PAGE_BYTES};
 use crate::mutants::{Mutant, planted};
 use crate::preallocation::{Holes, Reserved};
 use crate::state::SlotState;
+use crate::superblock::Superblock;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The files that lack their space. A running job holds a clone.
@@ -38,35 +40,35 @@ impl<D: Disk> ReserveJob<D> {
     }
 }
 
-impl<D: Disk> Store<D> {
-    /// At an opening, before anything is appended. The journal comes first, because only its writes cannot wait for space.
-    pub(super) fn restore_preallocation(&mut self, slots: Option<SlotState>) -> Result<()> {
-        let journal = (0..self.superblock.segments).map(|index| Reserved {
-            device: self.home.device.clone(),
-            path: self.home.segment_path(index),
-            bytes: self.superblock.segment_bytes.into(),
-            holes: Holes::WriteZeros,
-        });
-        let pages = slots.into_iter().flat_map(|slots| {
-            INDEX_FILES
-                .map(|path| (path, slots.index.allocated_pages))
-                .into_iter()
-                .chain([(HASHES_FILE, slots.allocated_pages)])
-        });
-        let pages = pages.map(|(path, pages)| Reserved {
-            device: self.disk.plain().clone(),
-            path: path.to_owned(),
-            bytes: u64::from(pages) * PAGE_BYTES as u64,
-            holes: Holes::Allocate,
-        });
-        for file in journal.chain(pages) {
-            if !file.restore().during(&file.path)? {
-                files_of(&self.lacking).push(Reserved { holes: Holes::Allocate, ..file });
-            }
+/// At an opening, before anything is appended. The journal comes first, because only its writes cannot wait for space.
+pub(super) fn restore_preallocation<D: Disk>(
+    disk: &D,
+    (home, superblock): (&JournalHome<D>, &Superblock),
+    slots: SlotState,
+) -> Result<Lacking<D>> {
+    let journal = (0..superblock.segments).map(|index| Reserved {
+        device: home.device.clone(),
+        path: home.segment_path(index),
+        bytes: superblock.segment_bytes.into(),
+        holes: Holes::WriteZeros,
+    });
+    let index = INDEX_FILES.map(|path| (path, slots.index.allocated_pages));
+    let pages = index.into_iter().chain([(HASHES_FILE, slots.allocated_pages)]).map(|(path, pages)| Reserved {
+        device: disk.clone(),
+        path: path.to_owned(),
+        bytes: u64::from(pages) * PAGE_BYTES as u64,
+        holes: Holes::Allocate,
+    });
+    let mut lacking = Vec::new();
+    for file in journal.chain(pages) {
+        if !file.restore().during(&file.path)? {
+            lacking.push(Reserved { holes: Holes::Allocate, ..file });
         }
-        Ok(())
     }
+    Ok(Arc::new(lacking.into()))
+}
 
+impl<D: Disk> Store<D> {
     /// Whether the journal, the hashes or the index lack space that was set aside for them.
     #[must_use]
     pub fn lacks_preallocation(&self) -> bool {

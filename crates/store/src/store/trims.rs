@@ -2,16 +2,13 @@
 //!
 //! Guarantees: none runs beside a checkpoint or another one. Must not know: threads, clocks.
 
+use super::Store;
 use super::checkpoint_state::Job;
-use super::{Layout, Store};
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
-use crate::files::trim::{FileTrim, Sweep};
 use crate::mutants::{Mutant, planted};
-use crate::slots::{Reach, SlotTrim, Slots};
+use crate::slots::{Reach, SlotTrim};
 use std::io;
-use std::sync::Arc;
-use weft_types::{ChunkId, PgId};
 
 /// What a trim job is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,29 +20,16 @@ pub enum TrimWork {
 }
 
 /// Work for any thread. Made by [`Store::begin_trim`].
-pub struct TrimJob<D: Disk>(Trim<D>);
-
-enum Trim<D: Disk> {
-    Files(FileTrim<D>),
-    Slots(SlotTrim<D>),
-}
+pub struct TrimJob<D: Disk>(SlotTrim<D>);
 
 /// Goes back to [`Store::finish_trim`].
-pub struct TrimOutcome {
-    /// Of chunk files.
-    sweep: Sweep,
-    result: io::Result<()>,
-}
+pub struct TrimOutcome(io::Result<()>);
 
 impl<D: Disk> TrimJob<D> {
     /// Blocking. It makes some progress in any case, and stops as soon as `has_time` says no.
     #[must_use]
     pub fn run(self, has_time: &mut dyn FnMut() -> bool) -> TrimOutcome {
-        let (sweep, result) = match self.0 {
-            Trim::Files(job) => job.run(has_time),
-            Trim::Slots(job) => (Sweep::Done, job.run(has_time)),
-        };
-        TrimOutcome { sweep, result }
+        TrimOutcome(self.0.run(has_time))
     }
 }
 
@@ -59,40 +43,24 @@ impl<D: Disk> Store<D> {
         if self.checkpoints.is_busy() || work == TrimWork::Sweep && self.config.swept_chunks == 0 {
             return Ok(None);
         }
-        let job = match self.chunks.layout() {
-            Layout::Files { sweep, .. } => self.trim_files(work, *sweep).map(Trim::Files),
-            Layout::Slots(slots) => self.trim_slots(work, slots).map(Trim::Slots),
-        };
+        let job = self.plan_trim(work);
         if job.is_some() {
             self.checkpoints.job_begins(Job::Trim);
         }
         Ok(job.map(TrimJob))
     }
 
-    fn trim_files(&self, work: TrimWork, sweep: Sweep) -> Option<FileTrim<D>> {
-        let (disk, cache) = (self.disk.plain().clone(), Arc::clone(self.chunks.cache()));
-        match work {
-            TrimWork::Queued => {
-                (!cache.trims.is_empty()).then(|| FileTrim::queued(disk, cache, &self.groups.catalog(), sweep))
-            }
-            TrimWork::Sweep => (sweep != Sweep::Done)
-                .then(|| FileTrim::sweep(disk, cache, &self.groups.catalog(), sweep, self.config.swept_chunks)),
-        }
-    }
-
-    fn trim_slots(&self, work: TrimWork, slots: &Slots<D>) -> Option<SlotTrim<D>> {
+    fn plan_trim(&self, work: TrimWork) -> Option<SlotTrim<D>> {
         self.chunks.follow_scrub(|| self.groups.stored_chunks());
-        // A crash may bring back a replica whose removal no checkpoint has committed.
-        let is_converted = || self.groups.chunk_files() == 0 && !self.removals.has_files();
+        let slots = self.slots();
         let has_work = match work {
-            TrimWork::Queued => slots.has_queued_trims(is_converted),
+            TrimWork::Queued => slots.has_queued_trims(),
             TrimWork::Sweep => slots.has_sweep_work(),
         };
         let swept_chunks = (work == TrimWork::Sweep).then_some(self.config.swept_chunks);
         has_work.then(|| SlotTrim {
             slots: slots.clone(),
             catalog: self.groups.catalog(),
-            is_converted: is_converted(),
             swept_chunks,
             reserve_bytes: self.config.reserve_bytes,
             reach: if self.paces_trims() && !planted(Mutant::PunchEverywhere) {
@@ -106,7 +74,7 @@ impl<D: Disk> Store<D> {
     /// Writers that wait for the space come first.
     fn paces_trims(&self) -> bool {
         let space = self.space();
-        self.slots().is_some_and(|slots| !slots.files.seek_window().is_fast())
+        !self.has_fast_seeks()
             && !self.checkpoints.lacked_space()
             && space.free_bytes > space.total_bytes / 10 + self.config.reserve_bytes
     }
@@ -114,18 +82,12 @@ impl<D: Disk> Store<D> {
     /// Whether the trim job that was just finished has dirtied more of the file system's metadata, on what may be a hard disk.
     #[must_use]
     pub fn trim_needs_pause(&self) -> bool {
-        !self.checkpoints.is_busy() && self.paces_trims() && self.slots().is_some_and(Slots::has_trimmed_new_zone)
+        !self.checkpoints.is_busy() && self.paces_trims() && self.slots().has_trimmed_new_zone()
     }
 
-    /// The scrub reads this chunk. Trim jobs verify what its reads do not touch: its share of the index, or the trailer of an open file.
-    pub fn note_scrubbed(&self, pg: PgId, chunk: ChunkId) {
-        match self.chunks.layout() {
-            Layout::Slots(_) => self.chunks.note_scrubbed(),
-            Layout::Files { .. } if self.config.swept_chunks > 0 && self.chunks.cache().has(pg, chunk) => {
-                self.chunks.cache().trims.add(pg, chunk, 0..0)
-            }
-            Layout::Files { .. } => {}
-        }
+    /// The scrub reads one more chunk. Trim jobs verify its share of the index.
+    pub fn note_scrubbed(&self) {
+        self.chunks.note_scrubbed();
     }
 
     /// # Errors
@@ -133,10 +95,9 @@ impl<D: Disk> Store<D> {
     pub fn finish_trim(&mut self, outcome: TrimOutcome) -> Result<()> {
         self.checkpoints.job_ended();
         self.check()?;
-        outcome.result.during("freeing unused space failed").map_err(|error| self.fail("", &error))?;
-        self.chunks.note_swept(outcome.sweep);
+        outcome.0.during("freeing unused space failed").map_err(|error| self.fail("", &error))?;
         // The space of a deletion comes back only now, and no checkpoint may follow.
-        if self.has_slots() && !self.checkpoints.lacked_space() {
+        if !self.checkpoints.lacked_space() && !planted(Mutant::ForgetBallast) {
             self.restore_ballast();
         }
         self.refresh_space()

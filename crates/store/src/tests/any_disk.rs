@@ -108,7 +108,6 @@ file_methods! {
     drop_cached_pages();
     drop_cached_range(offset: u64, length: u64);
     prefetch(offset: u64, length: u64);
-    expect_length(length: u64) -> io::Result<()>;
     allocated_bytes() -> io::Result<Option<u64>>;
     holes(offset: u64, length: u64) -> io::Result<Vec<Range<u64>>>;
     unshare() -> io::Result<()>;

@@ -1,6 +1,6 @@
 //! Executions that broke earlier designs, played by hand. Names in the comments are those of the list of attacks.
 
-use super::model::{at, block_bytes, chunk, entry, expected, fresh, on_files, pg, reopen, write};
+use super::model::{at, block_bytes, chunk, entry, expected, fresh, pg, reopen, write};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
 use crate::{Completeness, Mutant, ReplicaState, Store, StoreConfig, StoreError};
@@ -241,7 +241,7 @@ fn records_after_a_cut(mutant: Option<Mutant>) -> [crate::Lookup; 2] {
 #[test]
 fn attack_size_trimmed() {
     assert_eq!(ends(None), [Some((2, 4 * BLOCK_SIZE as u32)), Some((2, BLOCK_SIZE as u32 + 100))]);
-    assert_eq!(on_files(|| ends(Some(Mutant::ForgetEnds)))[0], None);
+    assert_eq!(ends(Some(Mutant::ForgetEnds))[0], None);
 }
 
 /// After a checkpoint and a loss of power, and after a cut with a late write.
@@ -460,20 +460,11 @@ fn inspection_describes_disk_journal_and_chunk_without_opening_the_store() {
     let entries: Vec<_> = journal.records.iter().filter_map(|r| r.entry.as_ref().map(|e| e.position)).collect();
     assert_eq!(entries, vec![at(1, 1)]);
     assert_eq!(crate::inspect::describe_journal(&disk, 2).unwrap().records.len(), 2);
-    let describe = |chunk| crate::inspect::ChunkFiles::of(&disk).unwrap().describe(pg(0), chunk).unwrap();
+    let describe = |chunk| crate::inspect::StoredChunks::of(&disk).unwrap().describe(pg(0), chunk).unwrap();
     let file = describe(chunk(1, K)).unwrap();
     assert!(disk.flip(&file.path, 5, 1));
     let file = describe(chunk(1, K)).unwrap();
-    let trailer = file.trailer.unwrap();
-    assert_eq!((trailer.present_blocks, trailer.bad_blocks), (2, vec![BlockIndex(0)]));
+    let stored = file.entry.unwrap();
+    assert_eq!((stored.present_blocks, stored.bad_blocks), (2, vec![BlockIndex(0)]));
     assert!(describe(chunk(5, K)).is_none());
 }
-
-super::model::also_on_files!(
-    a_checkpoint_of_what_a_log_held_before_it_was_reset_hides_nothing_that_came_after,
-    a_delta_names_chunks_that_were_removed,
-    attack_size_trimmed,
-    inspection_describes_disk_journal_and_chunk_without_opening_the_store,
-    one_group_that_cannot_commit_does_not_stop_the_others,
-    what_a_log_held_before_it_was_reset_survives_a_crash
-);

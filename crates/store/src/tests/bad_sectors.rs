@@ -1,14 +1,11 @@
-//! One unreadable sector in blocks, hashes, the journal or the inventory: nothing wrong is read, and the disk stays in use where it can.
+//! One unreadable sector in blocks, hashes or the journal: nothing wrong is read, and the disk stays in use where it can.
 
-use super::model::{OnFiles, block_bytes, chunk, expected, fresh, pg, place_of, reopen, write};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use super::model::{block_bytes, chunk, expected, fresh, pg, place_of, reopen, write};
 use crate::fault::{PowerLoss, SimDisk};
-use crate::files::chunk_file::{Trailer, chunk_path};
-use crate::files::inventory::INVENTORY_FILE;
 use crate::mutants::plant;
 use crate::superblock::segment_path;
-use crate::{Mutant, Repaired, Store, StoreConfig, StoreError, TrimWork};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, LogPosition};
+use crate::{Mutant, Repaired, Store, StoreConfig, StoreError};
+use weft_types::{BlockIndex, BlockRange, ChunkId, LogPosition};
 
 const CHUNK: ChunkId = chunk(1, 0);
 const PAGE: u64 = 4096;
@@ -34,20 +31,6 @@ fn apply(store: &mut Store<SimDisk>) {
 fn read(store: &Store<SimDisk>, block: u16) -> Option<Vec<u8>> {
     let (bytes, bad) = store.read_now(pg(0), CHUNK, BlockRange::new(BlockIndex(block), 1)).unwrap();
     bad.is_empty().then(|| bytes.to_vec())
-}
-
-/// Block 0 is in the trailer of serial 1, and block 1 only in that of serial 2. One of the two is unreadable.
-fn with_unreadable_trailer(serial: u64) -> (SimDisk, Store<SimDisk>) {
-    let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &config(None));
-    for block in [0, 1] {
-        put(&mut store, block, 10 + u64::from(block));
-        apply(&mut store);
-    }
-    store.chunk_cache().forget(pg(0), CHUNK);
-    let offset = Trailer::slot_offset(super::model::small_chunks(), serial);
-    assert!(disk.make_unreadable(&chunk_path(pg(0), CHUNK), offset));
-    (disk, store)
 }
 
 #[test]
@@ -97,49 +80,6 @@ fn an_unreadable_block_is_whole_after_a_repair_or_an_overwrite() {
 }
 
 #[test]
-fn an_unreadable_current_trailer_makes_its_chunk_damaged_and_a_checkpoint_keeps_the_disk() {
-    let _files = OnFiles::begin();
-    let (_, mut store) = with_unreadable_trailer(2);
-    assert_eq!(read(&store, 1), None);
-    assert!(store.is_damaged(pg(0)).unwrap(), "so the replica is copied to");
-
-    (_, store) = with_unreadable_trailer(2);
-    put(&mut store, 2, 12);
-    apply(&mut store);
-    store.chunk_cache().forget(pg(0), CHUNK);
-    assert_eq!([read(&store, 1), read(&store, 2)], [None, Some(block_bytes(12))]);
-    assert!(store.failure().is_none() && store.is_damaged(pg(0)).unwrap());
-}
-
-#[test]
-fn an_unreadable_spare_slot_costs_no_block_and_is_rewritten() {
-    let _files = OnFiles::begin();
-    let (disk, mut store) = with_unreadable_trailer(1);
-    assert_eq!([read(&store, 0), read(&store, 1)], [10, 11].map(|tag| Some(block_bytes(tag))));
-    let job = store.begin_trim(TrimWork::Queued).unwrap().unwrap();
-    store.finish_trim(job.run(&mut || true)).unwrap();
-    assert!(crate::disk::read_file(&disk, &chunk_path(pg(0), CHUNK)).is_ok());
-    drop(store);
-    assert_eq!(read(&reopen(&disk, &config(None)), 1), Some(block_bytes(11)));
-}
-
-#[test]
-fn an_unreadable_trailer_that_memory_still_has_is_rewritten() {
-    let _files = OnFiles::begin();
-    let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &StoreConfig { swept_chunks: 1, ..config(None) });
-    put(&mut store, 0, 10);
-    apply(&mut store);
-    assert_eq!(read(&store, 0), Some(block_bytes(10)));
-    assert!(disk.make_unreadable(&chunk_path(pg(0), CHUNK), Trailer::slot_offset(super::model::small_chunks(), 1)));
-    store.note_scrubbed(pg(0), CHUNK);
-    super::trim::trim_all(&mut store);
-    drop(store);
-    disk.power_cycle(PowerLoss::LoseAll);
-    assert_eq!(read(&reopen(&disk, &config(None)), 0), Some(block_bytes(10)));
-}
-
-#[test]
 fn a_checkpoint_names_the_blocks_that_it_could_not_read() {
     let disk = SimDisk::new(64 << 20);
     let mut store = fresh(&disk, &config(None));
@@ -149,32 +89,6 @@ fn a_checkpoint_names_the_blocks_that_it_could_not_read() {
     let bad: Vec<u16> = (0..6).filter(|block| read(&store, *block).is_none()).collect();
     let named: Vec<u16> = store.take_uncopied_blocks().iter().map(|it| it.block.0).collect();
     assert!(bad.len() == 2 && named == bad, "{bad:?} are bad, {named:?} are named");
-}
-
-#[test]
-fn without_an_inventory_the_readable_slot_is_not_believed() {
-    let _files = OnFiles::begin();
-    let block_1 = |mutant| {
-        let (disk, store) = with_unreadable_trailer(2);
-        drop(store);
-        disk.remove(INVENTORY_FILE).unwrap();
-        read(&reopen(&disk, &config(mutant)), 1)
-    };
-    assert_eq!(block_1(None), None);
-    assert_eq!(block_1(Some(Mutant::TrustReadableSlot)), Some(vec![0; BLOCK_SIZE]));
-}
-
-#[test]
-fn a_checkpoint_replaces_an_inventory_that_it_cannot_append_to() {
-    let _files = OnFiles::begin();
-    let (disk, mut store) = with_unreadable_trailer(1);
-    let length = disk.open(INVENTORY_FILE, OpenMode::ReadOnly).unwrap().len().unwrap();
-    assert!(disk.make_unreadable(INVENTORY_FILE, length - 1));
-    put(&mut store, 2, 12);
-    apply(&mut store);
-    assert!(crate::disk::read_file(&disk, INVENTORY_FILE).is_ok());
-    drop(store);
-    assert_eq!(read(&reopen(&disk, &config(None)), 2), Some(block_bytes(12)));
 }
 
 #[test]
@@ -260,9 +174,3 @@ fn an_unreadable_journal_sector_never_passes_for_the_end_of_the_log() {
         assert!(open_with_each_page_unreadable(Some(mutant))[2] > 0, "{mutant:?} went unnoticed");
     }
 }
-
-super::model::also_on_files!(
-    a_checkpoint_names_the_blocks_that_it_could_not_read,
-    an_unreadable_block_is_whole_after_a_repair_or_an_overwrite,
-    an_unreadable_journalled_block_is_repaired_and_the_log_leaves_its_segment
-);

@@ -1,21 +1,12 @@
-//! Reads of chunks that are not open, and reads through the kernel's ring.
+//! Reads through the kernel's ring.
 
 use super::any_disk::AnyDisk;
-use super::model::{
-    OnFiles, VOLUME, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, place_of, small_chunks, write,
-};
+use super::model::{VOLUME, block_bytes, chunk, expected, identity, pg, place_of, small_chunks, write};
 use crate::disk::OpenMode;
-use crate::fault::SimDisk;
-use crate::files::chunk_file::chunk_path;
-use crate::mutants::plant;
-use crate::{Disk, DiskFile, Mutant, ReadOutcome, ReadRing, RealDisk, Store, StoreConfig};
+use crate::{Disk, DiskFile, ReadOutcome, ReadRing, RealDisk, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange};
 
 const CHUNKS: u32 = 4;
-
-fn config() -> StoreConfig {
-    StoreConfig { open_chunks: 1, ..StoreConfig::small() }
-}
 
 /// Writes the block of every chunk with the contents of this tag.
 fn commit<D: Disk>(store: &mut Store<D>, block: u16, tag: u64) {
@@ -33,62 +24,14 @@ fn all_read_as<D: Disk>(store: &Store<D>, block: u16, tag: u64) -> bool {
 }
 
 #[test]
-fn a_closed_chunk_is_read_without_its_trailer_and_as_the_last_checkpoint_left_it() {
-    let _files = OnFiles::begin();
-    let is_read_right = |mutant| {
-        plant(mutant);
-        let disk = SimDisk::new(64 << 20);
-        let mut store = fresh(&disk, &config());
-        commit(&mut store, 0, 10);
-        store.checkpoint_now().unwrap();
-        assert!(all_read_as(&store, 0, 10));
-        commit(&mut store, 1, 11);
-        store.checkpoint_now().unwrap();
-        let is_current = all_read_as(&store, 1, 11);
-        for index in 0..CHUNKS {
-            let file = disk.open(&chunk_path(pg(0), chunk(1, index)), OpenMode::Existing).unwrap();
-            file.set_len(small_chunks().bytes().into()).unwrap();
-        }
-        is_current && all_read_as(&store, 0, 10)
-    };
-    assert!(is_read_right(None));
-    assert!(!is_read_right(Some(Mutant::OutdatedClosedTrailer)));
-}
-
-#[test]
-fn the_scrub_notices_an_open_chunk_file_that_was_deleted_or_truncated() {
-    let _files = OnFiles::begin();
-    let notices = |mutant| {
-        plant(mutant);
-        let harms: [fn(&SimDisk, &str); 3] = [
-            |_, _| {},
-            |disk, path| disk.remove(path).unwrap(),
-            |disk, path| disk.open(path, OpenMode::Existing).unwrap().set_len(small_chunks().bytes().into()).unwrap(),
-        ];
-        harms.map(|harm| {
-            let (disk, last) = (SimDisk::new(64 << 20), chunk(1, CHUNKS - 1));
-            let mut store = fresh(&disk, &config());
-            commit(&mut store, 0, 10);
-            store.checkpoint_now().unwrap();
-            assert!(all_read_as(&store, 0, 10));
-            harm(&disk, &chunk_path(pg(0), last));
-            store.prepare_read(pg(0), last, BlockRange::new(BlockIndex(0), 1)).unwrap().run_from_device().unwrap();
-            store.is_damaged(pg(0)).unwrap()
-        })
-    };
-    assert_eq!(notices(None), [false, true, true]);
-    assert_eq!(notices(Some(Mutant::ScrubTrustsOpenFile)), [false; 3]);
-}
-
-#[test]
-fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
+fn the_ring_reads_from_journal_and_slot_and_gives_no_damaged_block() {
     let Ok(mut ring) = ReadRing::new() else {
         return weft_types::test_notes::skipped("io_uring is forbidden here");
     };
     let directory = tempfile::tempdir().unwrap();
     let disk = AnyDisk::new(RealDisk::new(directory.path()).unwrap());
     let config = StoreConfig::small();
-    Store::format(&disk, identity(), &in_chosen_format(&config)).unwrap();
+    Store::format(&disk, identity(), &config).unwrap();
     let mut store = Store::open(disk.clone(), expected(), config).unwrap().0;
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
@@ -120,5 +63,3 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     ended.sort_unstable();
     assert_eq!(ended, [(0, Some(true)), (1, None), (2, Some(true)), (3, None)]);
 }
-
-super::model::also_on_files!(the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block);

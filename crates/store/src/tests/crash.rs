@@ -1,6 +1,6 @@
 //! Random histories with crashes, against the model; and planted bugs that they have to find.
 
-use super::model::{Check, OnFiles, World};
+use super::model::{Check, World};
 use crate::Mutant;
 use crate::fault::{PowerLoss, Random};
 
@@ -54,34 +54,9 @@ fn after_any_crash_the_store_is_in_a_state_that_may_have_survived() {
 }
 
 #[test]
-fn the_same_holds_for_a_disk_that_opens_by_its_inventory() {
-    let _files = OnFiles::begin();
-    for seed in 0..seeds() {
-        assert_eq!(run_on(World::large(seed), seed), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
 fn the_same_holds_for_a_journal_that_fills_its_pages() {
     for seed in 0..seeds() {
         assert_eq!(run_on(World::paged(seed), seed), Ok(()), "seed {seed}");
-    }
-}
-
-mod full_tier {
-    use super::*;
-
-    /// Histories that found a bug once.
-    #[test]
-    fn seeds_that_once_failed_pass() {
-        let _files = OnFiles::begin();
-        // 729: a record rejected for its torn data stayed behind the end of a lap, and the next recovery followed it.
-        for seed in [14, 729] {
-            // As they were found: nothing was filled then.
-            let mut world = World::new(seed, None);
-            world.fills = false;
-            assert_eq!(run_on(world, seed), Ok(()), "seed {seed}");
-        }
     }
 }
 
@@ -101,19 +76,6 @@ fn a_skipped_fsync_is_caught() {
 #[test]
 fn a_mark_before_its_fsync_is_caught() {
     assert!(caught(Mutant::MarkBeforeFsync));
-}
-
-/// Trimming before trailers are synced leaves blocks that fail their verification.
-#[test]
-fn attack_trim_first() {
-    let _files = OnFiles::begin();
-    assert!(caught(Mutant::TrimBeforeTrailerSync));
-}
-
-#[test]
-fn noting_trailers_before_they_are_synced_is_caught() {
-    let _files = OnFiles::begin();
-    assert!(caught(Mutant::InventoryBeforeSync));
 }
 
 #[test]
@@ -147,7 +109,7 @@ fn a_crash_at_any_point_of_a_checkpoint_loses_nothing() {
     for seed in 0..12 {
         let mut point = 1;
         loop {
-            let mut world = if seed < 6 { World::new(seed, None) } else { World::large(seed) };
+            let mut world = World::new(seed, None);
             for _ in 0..60 {
                 assert!(world.step().unwrap());
             }
@@ -173,8 +135,3 @@ fn a_crash_at_any_point_of_a_checkpoint_loses_nothing() {
     }
     assert!(points > 100, "only {points} points of a checkpoint were tried");
 }
-
-super::model::also_on_files!(
-    a_crash_at_any_point_of_a_checkpoint_loses_nothing,
-    after_any_crash_the_store_is_in_a_state_that_may_have_survived
-);

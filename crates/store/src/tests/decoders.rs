@@ -1,19 +1,15 @@
 //! Everything that is read from a disk, with wrong bytes under right checksums. Whatever they are, opening the disk gives
 //! an answer: no panic, no overflow, no memory beyond what the file's length allows.
 
-use super::model::{OnFiles, VOLUME, chunk, expected, identity, in_chosen_format, pg, small_chunks, write};
-use crate::chunk_entry::TrailerMark;
+use super::model::{VOLUME, chunk, expected, identity, pg, small_chunks, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::SimDisk;
-use crate::files::chunk_file::{Trailer, chunk_dir, chunk_path};
-use crate::files::inventory::records::{self, TrailerSummary};
-use crate::files::inventory::{self, Change, Reading};
 use crate::layout::{INDEX_FILES, PAGE_BYTES, page_offset};
 use crate::raw_log::RawLog;
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place};
 use crate::sealed::Seal;
 use crate::state::{DedupeTable, DiskState, ReplicaState};
-use crate::superblock::{STATE, SUPERBLOCK, Superblock, VERSION_WITH_SLOTS, read_state, segment_path, write_state};
+use crate::superblock::{STATE, SUPERBLOCK, Superblock, read_state, segment_path, write_state};
 use crate::{Store, StoreConfig};
 use weft_types::codec::encode;
 use weft_types::fuzz::{Counting, Decoder, Outcome, examples, message_limit_bytes, run};
@@ -32,18 +28,18 @@ fn small() -> StoreConfig {
 }
 
 /// Something that needs a whole disk to be read.
-fn disk_reader(name: &'static str, read: fn(&[u8]) -> Outcome, examples: fn() -> Vec<Vec<u8>>) -> Decoder {
+pub fn disk_reader(name: &'static str, read: fn(&[u8]) -> Outcome, examples: fn() -> Vec<Vec<u8>>) -> Decoder {
     Decoder { name, run: read, examples, limit_bytes: |input| OPEN_LIMIT_BYTES + message_limit_bytes(input), cost: 12 }
 }
 
 fn formatted() -> SimDisk {
     let disk = SimDisk::new(64 << 20);
-    Store::format(&disk, identity(), &in_chosen_format(&small())).unwrap();
+    Store::format(&disk, identity(), &small()).unwrap();
     disk
 }
 
 /// Opens, and does a little of everything: what was believed may break only later.
-fn use_store(disk: SimDisk) -> Outcome {
+pub fn use_store(disk: SimDisk) -> Outcome {
     let Ok((mut store, _)) = Store::open(disk, expected(), small()) else { return Outcome::Refused };
     let volume = store.register_volume(VOLUME, small_chunks());
     let groups: Vec<_> = store.pgs().collect();
@@ -61,12 +57,12 @@ fn use_store(disk: SimDisk) -> Outcome {
     if volume.is_ok() && store.failure().is_none() { Outcome::Accepted } else { Outcome::Refused }
 }
 
-fn put_file(disk: &SimDisk, path: &str, bytes: &[u8]) {
+pub fn put_file(disk: &SimDisk, path: &str, bytes: &[u8]) {
     disk.make_dirs(crate::disk::parent(path)).unwrap();
     disk.open(path, OpenMode::Truncate).unwrap().write_at(bytes, 0).unwrap();
 }
 
-fn sealed(seal: Seal, body: &[u8]) -> Vec<u8> {
+pub fn sealed(seal: Seal, body: &[u8]) -> Vec<u8> {
     let mut bytes = seal.magic.to_vec();
     bytes.extend_from_slice(&seal.version.to_le_bytes());
     bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
@@ -77,38 +73,10 @@ fn sealed(seal: Seal, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn state_file(body: &[u8]) -> Outcome {
-    let _files = OnFiles::begin();
-    let disk = formatted();
-    put_file(&disk, STATE.path, &sealed(STATE, body));
-    use_store(disk)
-}
-
 fn superblock_file(body: &[u8]) -> Outcome {
     let disk = formatted();
     put_file(&disk, SUPERBLOCK.path, &sealed(SUPERBLOCK, body));
     use_store(disk)
-}
-
-/// State files of disks that were used, and what the type allows.
-fn states() -> Vec<Vec<u8>> {
-    let _files = OnFiles::begin();
-    let mut out = vec![encode(&DiskState { first_live: 1, ..DiskState::default() }).unwrap()];
-    for count in 1..4 {
-        let disk = formatted();
-        let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
-        store.register_volume(VOLUME, small_chunks()).unwrap();
-        for group in 0..count {
-            store.create_pg(pg(group)).unwrap();
-            store.append(pg(group), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 1, 1)]).unwrap();
-            store.set_committed(pg(group), store.log_end(pg(group)).unwrap()).unwrap();
-        }
-        store.sync_now().unwrap();
-        store.checkpoint_now().unwrap();
-        let file = crate::disk::read_file(&disk, STATE.path).unwrap().unwrap();
-        out.push(file[24..].to_vec());
-    }
-    out
 }
 
 /// A disk of format 5 with three chunks.
@@ -117,7 +85,6 @@ fn with_slots() -> SimDisk {
     let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
-    store.allow_cuts();
     for index in 0..3 {
         store.append(pg(0), &[write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), 7, 1, 1)]).unwrap();
     }
@@ -128,14 +95,14 @@ fn with_slots() -> SimDisk {
 
 fn state_file_with_slots(body: &[u8]) -> Outcome {
     let disk = with_slots();
-    put_file(&disk, STATE.path, &sealed(Seal { version: VERSION_WITH_SLOTS, ..STATE }, body));
+    put_file(&disk, STATE.path, &sealed(STATE, body));
     use_store(disk)
 }
 
 fn states_with_slots() -> Vec<Vec<u8>> {
     let state = read_state(&with_slots()).unwrap();
     let slots = state.slots.unwrap();
-    vec![encode(&(&state, slots)).unwrap(), encode(&(&state, slots, state.cuts.as_ref().unwrap())).unwrap()]
+    vec![encode(&(&state, slots)).unwrap(), encode(&(&state, slots, &state.cuts)).unwrap()]
 }
 
 /// The newest frame of the index, under the checksum that the state file names.
@@ -148,7 +115,7 @@ fn index_frame(input: &[u8]) -> Outcome {
     for path in INDEX_FILES {
         disk.open(path, OpenMode::Existing).unwrap().write_at(&frame, page_offset(newest.number)).unwrap();
     }
-    write_state(&disk, &state).unwrap();
+    write_state(&disk, &state, state.slots.unwrap()).unwrap();
     use_store(disk)
 }
 
@@ -336,105 +303,6 @@ fn record_headers() -> Vec<Vec<u8>> {
     KINDS.into_iter().chain(RAW_KINDS).map(one).collect()
 }
 
-/// A trailer under the right checksum, first alone, then as that of a chunk that is written to.
-fn trailer(input: &[u8]) -> Outcome {
-    let _files = OnFiles::begin();
-    let size = small_chunks();
-    let mut bytes = input.to_vec();
-    bytes.resize(Trailer::slot_bytes(size) as usize, 0);
-    let crc = crc32c::crc32c(&bytes[12..]);
-    bytes[8..12].copy_from_slice(&crc.to_le_bytes());
-    let Some(found) = Trailer::decode(&bytes) else { return Outcome::Refused };
-    if found.blocks == size.blocks() && Trailer::decode(&found.encode(size)).as_ref() != Some(&found) {
-        return Outcome::Broken(format!("{found:?} comes back as another"));
-    }
-    let disk = formatted();
-    let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
-    store.register_volume(VOLUME, size).unwrap();
-    store.create_pg(pg(0)).unwrap();
-    store.sync_now().unwrap();
-    drop(store);
-    disk.make_dirs(&chunk_dir(pg(0), chunk(1, 0))).unwrap();
-    let file = disk.open(&chunk_path(pg(0), chunk(1, 0)), OpenMode::Create).unwrap();
-    file.write_at(&bytes, Trailer::slot_offset(size, found.mark.serial)).unwrap();
-    drop(file);
-    disk.power_cycle(crate::fault::PowerLoss::KeepAll);
-    use_store(disk)
-}
-
-fn trailers() -> Vec<Vec<u8>> {
-    let size = small_chunks();
-    let mut trailer = Trailer::new(pg(0), chunk(1, 0), size);
-    let mut out = Vec::new();
-    for serial in 1..6u64 {
-        trailer.mark.serial = serial;
-        trailer.end_bytes = serial as u32 * 4096;
-        trailer.version = super::model::at(1, serial);
-        trailer.hashes[serial as usize] = Some(weft_types::BlockHash(serial));
-        out.push(trailer.encode(size));
-    }
-    out
-}
-
-/// An inventory whose records have the right checksums, in pieces of any length, and then as that of a disk that is opened.
-fn inventory(input: &[u8]) -> Outcome {
-    let _files = OnFiles::begin();
-    let disk = formatted();
-    let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
-    store.register_volume(VOLUME, small_chunks()).unwrap();
-    store.create_pg(pg(0)).unwrap();
-    store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 1, 1)]).unwrap();
-    let end = store.log_end(pg(0)).unwrap();
-    store.set_committed(pg(0), end).unwrap();
-    store.checkpoint_now().unwrap();
-    drop(store);
-    disk.power_cycle(crate::fault::PowerLoss::KeepAll);
-    let salt = crate::superblock::read_superblock(&disk).unwrap().salt();
-    let mut file = records::first_record(salt, 1).to_vec();
-    for piece in input.chunks(records::RECORD_BYTES) {
-        let mut record = [0; records::RECORD_BYTES];
-        record[..piece.len()].copy_from_slice(piece);
-        records::seal(&mut record, salt, file.len() as u64);
-        file.extend_from_slice(&record);
-    }
-    let (mut whole, mut pieces) = (Reading::default(), Reading::default());
-    whole.take(&file, 0, salt);
-    for (at, record) in file.chunks(records::RECORD_BYTES).enumerate() {
-        pieces.take(record, (at * records::RECORD_BYTES) as u64, salt);
-    }
-    let (whole, pieces) = (whole.finish(), pieces.finish());
-    if whole != pieces || whole.end > file.len() as u64 {
-        return Outcome::Broken(format!("{whole:?}, and in pieces {pieces:?}"));
-    }
-    put_file(&disk, inventory::INVENTORY_FILE, &file);
-    let refused = whole.end == records::RECORD_BYTES as u64;
-    let outcome = use_store(disk);
-    if refused { Outcome::Refused } else { outcome }
-}
-
-fn inventories() -> Vec<Vec<u8>> {
-    let mark = TrailerMark { birth: 4, serial: 2 };
-    let (version, generation) = (LogPosition::ZERO, Default::default());
-    let summary = TrailerSummary::of(&crate::chunk_entry::ChunkBase {
-        version,
-        generation,
-        end_bytes: 9,
-        present: 1,
-        occupancy: crate::chunk_entry::Occupancy::Any,
-        is_damaged: false,
-        home: crate::chunk_entry::Home::File(mark),
-    });
-    let changes = [
-        Change::Written { pg: pg(0), chunk: chunk(1, 0), mark },
-        Change::Summary { index: chunk(1, 0).index, summary },
-        Change::Removed { pg: pg(0), chunk: chunk(1, 0) },
-        Change::Written { pg: pg(1), chunk: chunk(1, 1), mark },
-        Change::GroupRemoved { pg: pg(1) },
-        Change::Checkpoint { after: 1, to: u64::MAX },
-    ];
-    (1..=changes.len()).map(|count| changes[..count].iter().flat_map(|change| change.encode(0, 0)).collect()).collect()
-}
-
 #[test]
 fn decoders_of_what_lies_on_a_disk_keep_their_rules_whatever_the_bytes_are() {
     let alone = |name, run, examples| Decoder { name, run, examples, limit_bytes: message_limit_bytes, cost: 1 };
@@ -446,14 +314,11 @@ fn decoders_of_what_lies_on_a_disk_keep_their_rules_whatever_the_bytes_are() {
             Decoder::of::<DedupeTable>("dedupe-table"),
             Decoder::of::<DiskState>("disk-state"),
             alone("record-header", record_header, record_headers),
-            disk_reader("state-file", state_file, states),
             disk_reader("state-file-with-slots", state_file_with_slots, states_with_slots),
             disk_reader("index-frame", index_frame, index_frames),
             disk_reader("superblock-file", superblock_file, superblocks),
             disk_reader("journal", journal, journals),
             disk_reader("raft-log", raft_log, raft_logs),
-            disk_reader("trailer", trailer, trailers),
-            disk_reader("inventory", inventory, inventories),
         ],
     );
 }

@@ -13,7 +13,6 @@ fn deferring(config: &StoreConfig) -> (SimDisk, Store<SimDisk>) {
     let disk = SimDisk::new(CAPACITY_BYTES);
     disk.keep_open_files();
     let mut store = fresh(&disk, config);
-    store.allow_direct_writes().unwrap();
     store.defer_writes(true).unwrap();
     (disk, store)
 }
@@ -91,8 +90,8 @@ fn planted_bugs_of_deferred_writes_are_caught() {
 
 #[test]
 fn the_owner_touches_no_file_while_it_defers() {
-    let (disk, mut store) = deferring(&StoreConfig { spare_files: 2, ..config() });
-    // The first one finds no spare file and goes to the journal. Later ones begin new segments too.
+    let (disk, mut store) = deferring(&config());
+    // Some of them begin new segments too.
     for index in 0..20 {
         let before = (disk.operations(), disk.files());
         let end = append(&mut store, index % 3);
@@ -120,7 +119,7 @@ fn the_owner_writes_itself_when_the_backlog_is_full() {
 }
 
 #[test]
-fn blocks_that_an_incoming_file_does_not_take_go_to_the_journal() {
+fn blocks_that_an_incoming_slot_does_not_take_go_to_the_journal() {
     let (disk, mut store) = deferring(&config());
     append(&mut store, 0);
     let end = append(&mut store, 1);
@@ -143,9 +142,3 @@ fn a_job_writes_nothing_once_its_store_is_gone() {
     job.run();
     assert_eq!(disk.writes(), before);
 }
-
-super::model::also_on_files!(
-    blocks_that_an_incoming_file_does_not_take_go_to_the_journal,
-    no_crash_and_no_full_disk_loses_what_counted_as_written,
-    the_owner_touches_no_file_while_it_defers
-);

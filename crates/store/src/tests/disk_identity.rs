@@ -1,9 +1,7 @@
 //! Disks that must be refused, and a store on a real filesystem.
 
 use super::any_disk::AnyDisk;
-use super::model::{
-    VOLUME, at, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, small_chunks, write,
-};
+use super::model::{VOLUME, at, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
 use crate::fault::{PowerLoss, SimDisk, VolatileDisk};
 use crate::mutants::plant;
 use crate::sealed::{self, Seal};
@@ -50,7 +48,7 @@ fn interrupted_formatting_is_recognised_at_every_point() {
     loop {
         let disk = SimDisk::new(16 << 20);
         disk.power_off_after(point);
-        let formatted = Store::format(&disk, identity(), &in_chosen_format(&StoreConfig::small())).is_ok();
+        let formatted = Store::format(&disk, identity(), &StoreConfig::small()).is_ok();
         disk.power_cycle(PowerLoss::Random { seed: point });
         match Store::open(disk, expected(), StoreConfig::small()) {
             Ok(_) => {}
@@ -127,5 +125,3 @@ fn a_volatile_disk_forgets_what_was_not_synced_when_its_process_ends() {
     let expected: Vec<u8> = [12, 13, 54].into_iter().flat_map(block_bytes).collect();
     assert!(bytes == expected);
 }
-
-super::model::also_on_files!(interrupted_formatting_is_recognised_at_every_point);

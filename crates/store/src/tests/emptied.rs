@@ -1,8 +1,7 @@
-//! Chunks in which nothing is any more: their files go, and what their trailers told is known without them (decision 0031).
+//! Chunks in which nothing is any more: their slots go, and what their entries told is known without them.
 
-use super::model::{block_bytes, chunk, entry, expected, fresh, on_files, pg, write};
+use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
 use crate::fault::{PowerLoss, SimDisk};
-use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
 use crate::{Disk, Mutant, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, ObjectId, TruncateGeneration};
@@ -20,7 +19,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// An object of three chunks, in files.
+    /// An object of three chunks, in slots.
     fn new(mutant: Option<Mutant>) -> Self {
         plant(mutant);
         let config = StoreConfig { retained_segments: 0, ..StoreConfig::small() };
@@ -58,10 +57,8 @@ impl Rig {
         self.store = store;
     }
 
-    /// Or a slot.
-    fn has_file(&self, chunk: ChunkId) -> bool {
-        self.store.has_slots() && self.store.locate(pg(0), chunk).is_some()
-            || self.disk.files().contains(&chunk_path(pg(0), chunk))
+    fn has_slot(&self, chunk: ChunkId) -> bool {
+        self.store.locate(pg(0), chunk).is_some()
     }
 
     fn changed_since(&self, since: LogPosition) -> Vec<ChunkId> {
@@ -82,9 +79,8 @@ fn a_chunk_in_which_nothing_is_any_more_gives_its_room_back() {
         (rig, before)
     };
     let (mut rig, (used_before, before)) = emptied(None);
-    assert!(!rig.has_file(FIRST) && rig.has_file(SECOND));
-    // Two blocks. A file also has two trailers of one each.
-    assert_eq!(used_before - used(&rig.disk), if rig.store.has_slots() { 2 * 4096 } else { 4 * 4096 });
+    assert!(!rig.has_slot(FIRST) && rig.has_slot(SECOND));
+    assert_eq!(used_before - used(&rig.disk), 2 * 4096);
     for _ in 0..2 {
         assert_eq!(rig.store.chunks(pg(0)).unwrap(), vec![SECOND, LAST]);
         let (bytes, bad) = rig.store.read_now(pg(0), FIRST, WHOLE).unwrap();
@@ -101,12 +97,12 @@ fn a_chunk_in_which_nothing_is_any_more_gives_its_room_back() {
     rig.reopen(PowerLoss::LoseAll);
     let (bytes, bad) = rig.store.read_now(pg(0), FIRST, BlockRange::new(BlockIndex(1), 1)).unwrap();
     assert!(bad.is_empty() && bytes == block_bytes(41));
-    assert!(emptied(Some(Mutant::KeepEmptyFiles)).0.has_file(FIRST));
+    assert!(emptied(Some(Mutant::KeepEmptyChunks)).0.has_slot(FIRST));
 }
 
 /// Where its writes ended may be known to nobody else yet, and under which generation they did.
 #[test]
-fn one_file_of_an_object_stays_and_tells_its_end_and_its_generation() {
+fn one_chunk_of_an_object_stays_and_tells_its_end_and_its_generation() {
     let mut rig = Rig::new(None);
     let generation = TruncateGeneration(3);
     let (object, keep_blocks) = (ObjectId(1), 1000);
@@ -122,17 +118,17 @@ fn one_file_of_an_object_stays_and_tells_its_end_and_its_generation() {
         assert_eq!(told(&rig), before);
     }
     assert_eq!(rig.store.chunks(pg(0)).unwrap(), vec![LAST]);
-    assert!(!rig.has_file(FIRST) && !rig.has_file(SECOND) && rig.has_file(LAST));
+    assert!(!rig.has_slot(FIRST) && !rig.has_slot(SECOND) && rig.has_slot(LAST));
     rig.append(entry(rig.end, 1, Effect::DeleteObject { object }, vec![]));
     rig.checkpoints();
-    assert!(!rig.has_file(LAST));
+    assert!(!rig.has_slot(LAST));
 }
 
-/// The power goes while the file is removed. Either it is there, or it is known that its chunk changed.
+/// The power goes while the chunk is removed. Either it is there, or it is known that its chunk changed.
 #[test]
-fn a_crash_at_any_point_forgets_neither_the_change_nor_the_file() {
-    let interrupted = |mutant, point, loss| {
-        let mut rig = Rig::new(mutant);
+fn a_crash_at_any_point_forgets_neither_the_change_nor_the_slot() {
+    let interrupted = |point, loss| {
+        let mut rig = Rig::new(None);
         let before = rig.end;
         rig.discard(FIRST);
         rig.store.checkpoint_now().unwrap();
@@ -141,21 +137,19 @@ fn a_crash_at_any_point_forgets_neither_the_change_nor_the_file() {
         rig.reopen(loss);
         let known = rig.changed_since(before) == vec![FIRST];
         rig.checkpoints();
-        assert!(!rig.has_file(FIRST));
+        assert!(!rig.has_slot(FIRST));
         (done, known && rig.changed_since(before) == vec![FIRST])
     };
     for loss in [PowerLoss::KeepAll, PowerLoss::LoseAll] {
-        let points = (1..).take_while(|point| !interrupted(None, *point, loss).0).collect::<Vec<_>>();
+        let points = (1..).take_while(|point| !interrupted(*point, loss).0).collect::<Vec<_>>();
         assert!(points.len() > 5, "{points:?}");
-        assert!(points.iter().all(|point| interrupted(None, *point, loss).1));
+        assert!(points.iter().all(|point| interrupted(*point, loss).1));
     }
-    let forgets = |point| !interrupted(Some(Mutant::EmptyGoesFirst), point, PowerLoss::KeepAll).1;
-    assert!(on_files(|| (1..20).any(forgets)));
 }
 
-/// A checkpoint is removing the file.
+/// A checkpoint is removing the chunk.
 #[test]
-fn a_chunk_that_is_written_to_while_its_empty_file_goes_is_made_anew() {
+fn a_chunk_that_is_written_to_while_its_empty_slot_goes_is_made_anew() {
     let mut rig = Rig::new(None);
     rig.discard(FIRST);
     rig.store.checkpoint_now().unwrap();
@@ -170,10 +164,3 @@ fn a_chunk_that_is_written_to_while_its_empty_file_goes_is_made_anew() {
     }
     assert_eq!(rig.store.chunks(pg(0)).unwrap(), vec![FIRST, SECOND, LAST]);
 }
-
-super::model::also_on_files!(
-    a_chunk_in_which_nothing_is_any_more_gives_its_room_back,
-    a_chunk_that_is_written_to_while_its_empty_file_goes_is_made_anew,
-    a_crash_at_any_point_forgets_neither_the_change_nor_the_file,
-    one_file_of_an_object_stays_and_tells_its_end_and_its_generation
-);

@@ -20,7 +20,7 @@ fn device() -> SimDisk {
 fn formatted() -> (SimDisk, Store<SimDisk>) {
     let disk = device();
     disk.attach(SSD, device());
-    Store::format_with_journal(&disk, identity(), &super::model::in_chosen_format(&StoreConfig::small()), SSD).unwrap();
+    Store::format_with_journal(&disk, identity(), &StoreConfig::small(), SSD).unwrap();
     let mut store = reopen(&disk, &StoreConfig::small());
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
@@ -60,7 +60,7 @@ fn certify(mutant: Mutant, scenario: fn() -> Check) {
 #[test]
 fn after_any_crash_of_two_devices_the_store_is_in_a_state_that_may_have_survived() {
     for seed in 0..seeds() {
-        // Half of the disks have incoming files from before the move.
+        // Half of the disks have incoming slots from before the move.
         let mut world = if seed.is_multiple_of(2) { World::new(seed, None) } else { World::direct(seed, None) };
         (0..20).for_each(|_| assert_eq!(world.step(), Ok(true)));
         world.disk.attach(SSD, device());
@@ -153,7 +153,6 @@ fn a_move_is_refused_while_the_disk_is_open_and_onto_another_name_of_the_same_di
 fn a_flush_does_not_touch_the_data_device() {
     certify(Mutant::DirectWritesToSlowDisk, || {
         let (disk, mut store) = formatted();
-        store.allow_direct_writes().unwrap();
         let (before, entry) = (disk.operations(), write(store.log_end(pg(0)).unwrap(), 1, chunk(1, 0), 0, 8, 1));
         store.append(pg(0), &[&entry]).unwrap();
         store.sync_now().unwrap();
@@ -188,7 +187,7 @@ fn checkpoints_take_the_oldest_entries_a_few_at_a_time() {
 
 fn delete_and_write_within_one_backlog() -> Check {
     let (disk, mut store) = formatted();
-    // Two checkpoints give the first file its second trailer, and the third one replaces the file.
+    // Two checkpoints change the chunk, and the third one replaces it.
     (0..2 * StoreConfig::small().entries_per_slow_checkpoint).for_each(|_| append(&mut store, 0, 1));
     let deletion = entry(store.log_end(pg(0)).unwrap(), 1, Effect::DeleteChunk { chunk: chunk(1, 0) }, Vec::new());
     store.append(pg(0), &[&deletion]).unwrap();
@@ -203,13 +202,5 @@ fn delete_and_write_within_one_backlog() -> Check {
 
 #[test]
 fn a_chunk_that_is_deleted_and_written_again_within_one_backlog_is_whole_after_a_restart() {
-    super::model::on_files(|| certify(Mutant::CheckpointsSharePosition, delete_and_write_within_one_backlog));
-    // The index does not identify a checkpoint by its position, so that bug cannot show there.
     assert_eq!(delete_and_write_within_one_backlog(), Ok(()));
 }
-
-super::model::also_on_files!(
-    a_flush_does_not_touch_the_data_device,
-    a_power_cut_at_any_step_of_a_move_or_an_opening_loses_nothing,
-    after_any_crash_of_two_devices_the_store_is_in_a_state_that_may_have_survived
-);

@@ -1,12 +1,11 @@
 //! The store on real ext4 and XFS file systems, on loop devices. Needs root, `mkfs.ext4` and `mkfs.xfs`.
 
 use super::any_disk::AnyDisk;
-use super::model::{OnFiles, VOLUME, World, chunk, expected, identity, pg, verify, write};
+use super::model::{VOLUME, World, chunk, expected, identity, pg, verify, write};
 use super::trim::{commit, discard, trim_all};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{Names, RecordingDisk};
-use crate::files::chunk_file::{Trailer, chunk_path};
-use crate::inspect::ChunkFiles;
+use crate::inspect::StoredChunks;
 use crate::{RealDisk, Store, StoreConfig};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -62,9 +61,7 @@ impl Drop for Mounted {
 fn config() -> StoreConfig {
     StoreConfig {
         segment_bytes: 4 << 20,
-        frees_per_checkpoint: 1,
         swept_chunks: 3,
-        spare_files: 2,
         geometry: StoreConfig::default().geometry,
         ..StoreConfig::small()
     }
@@ -72,11 +69,10 @@ fn config() -> StoreConfig {
 
 /// Streams so many blocks into each chunk, past the journal.
 fn streamed(disk: &AnyDisk, blocks: u16) -> Store<AnyDisk> {
-    Store::format(disk, identity(), &super::model::in_chosen_format(&config())).unwrap();
+    Store::format(disk, identity(), &config()).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config()).unwrap();
     store.register_volume(VOLUME, ChunkSize::DEFAULT).unwrap();
     store.create_pg(pg(0)).unwrap();
-    store.allow_direct_writes().unwrap();
     let mut store = super::model::as_in_a_node(store);
     for index in 0..CHUNKS {
         for first in (0..blocks).step_by(PIECE_BLOCKS.into()) {
@@ -91,10 +87,10 @@ fn streamed(disk: &AnyDisk, blocks: u16) -> Store<AnyDisk> {
     store
 }
 
-/// What the chunk files take, in percent of so many blocks each.
+/// What the data files take, in percent of so many blocks each.
 fn allocated_percent(disk: &AnyDisk, blocks: u16) -> u64 {
     disk.sync_all().unwrap();
-    let files = ChunkFiles::of(disk).unwrap();
+    let files = StoredChunks::of(disk).unwrap();
     let paths: BTreeSet<String> =
         (0..CHUNKS).map(|index| files.locate(pg(0), chunk(1, index)).unwrap().blocks.path).collect();
     let bytes: u64 =
@@ -129,36 +125,13 @@ fn streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back() {
 }
 
 #[test]
-fn files_of_an_earlier_release_give_their_excess_back() {
-    let _files = OnFiles::begin();
-    for kind in KINDS {
-        let Some(mounted) = Mounted::new(kind) else { return };
-        let disk = mounted.disk("disk");
-        drop(streamed(&disk, 512));
-        // What XFS left of its preallocation: blocks behind the data, and past the end of the file.
-        for index in 0..CHUNKS {
-            let path = mounted.root.join("disk").join(chunk_path(pg(0), chunk(1, index)));
-            let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-            let from = if index % 2 == 0 { 0 } else { Trailer::file_bytes(ChunkSize::DEFAULT) };
-            rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, from, 8 << 20).unwrap();
-        }
-        assert!(allocated_percent(&disk, 512) > 200);
-        let (mut store, _) = Store::open(disk.clone(), expected(), config()).unwrap();
-        trim_all(&mut store);
-        assert!((100..105).contains(&allocated_percent(&disk, 512)), "{kind}: {} %", allocated_percent(&disk, 512));
-        assert_readable(&store, 512);
-    }
-}
-
-#[test]
 fn random_histories_read_back_on_both_file_systems() {
     for kind in KINDS {
         let Some(mounted) = Mounted::new(kind) else { return };
         for seed in 0..3 {
             let disk = RecordingDisk::new(mounted.disk(&seed.to_string()), Names::default(), 1);
-            let config = StoreConfig { frees_per_checkpoint: 1, swept_chunks: 3, ..StoreConfig::small() };
+            let config = StoreConfig { swept_chunks: 3, ..StoreConfig::small() };
             let mut world = World::on(AnyDisk::new(disk.clone()), config.clone(), seed);
-            world.store().allow_direct_writes().unwrap();
             for _ in 0..100 {
                 assert_eq!(world.step(), Ok(true));
                 trim_all(world.store());
@@ -178,12 +151,7 @@ fn a_disk_that_was_unmounted_leaves_its_mountpoint_empty() {
     let Some(mounted) = Mounted::new("ext4") else { return };
     let disk = RealDisk::new(&mounted.root).unwrap();
     run(Command::new("umount").arg("-l").arg(&mounted.root));
-    disk.make_dirs("chunks/1.0").unwrap();
-    assert_eq!(disk.list("chunks").unwrap().len(), 1);
+    disk.make_dirs("data/below").unwrap();
+    assert_eq!(disk.list("data").unwrap().len(), 1);
     assert_eq!(std::fs::read_dir(&mounted.root).unwrap().count(), 0);
 }
-
-super::model::also_on_files!(
-    random_histories_read_back_on_both_file_systems,
-    streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back
-);

@@ -1,12 +1,10 @@
 //! Blocks that were filled: written zeros that nobody sent (decision 0020).
 
-use super::model::{
-    Check, OnFiles, block_bytes, chunk, entry, expected, fresh, on_files, pg, reopen, spoil_hashes, write,
-};
+use super::model::{Check, block_bytes, chunk, entry, expected, fresh, pg, reopen, spoil_hashes, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
-use crate::superblock::{BALLAST_FILE, STATE, SUPERBLOCK};
+use crate::superblock::BALLAST_FILE;
 use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, Effect, Entry, LogPosition, ObjectId, PresentBlocks,
@@ -85,7 +83,7 @@ fn a_fill_makes_absent_blocks_present_with_zeros_and_leaves_the_others() {
     disk.power_cycle(PowerLoss::LoseAll);
     store = reopen(&disk, &StoreConfig::small());
     check_contents(&store);
-    // Over what a chunk file has, and over what was discarded since.
+    // Over what a slot has, and over what was discarded since.
     let end = take(&mut store, discard(end, chunk(1, 0), range(0, 1)));
     let _ = take(&mut store, fill(end, chunk(1, 0), range(0, 2), 1));
     for _ in 0..2 {
@@ -98,7 +96,7 @@ fn a_fill_makes_absent_blocks_present_with_zeros_and_leaves_the_others() {
     }
 }
 
-/// What a chunk has, block by block: absent, zeros, or the tag of a write. Trailer and overlay have to say the same.
+/// What a chunk has, block by block: absent, zeros, or the tag of a write. Hashes and overlay have to say the same.
 fn blocks(store: &Store<SimDisk>, chunk: ChunkId, count: u16) -> Vec<Option<u64>> {
     let (bytes, bad) = store.read_now(pg(0), chunk, range(0, count)).unwrap();
     assert_eq!(bad, vec![]);
@@ -207,7 +205,7 @@ fn the_room_is_there(mutant: Option<Mutant>) -> Check {
     let used = store.space().total_bytes - disk.usage().unwrap().free_bytes;
     // A page or two for the state file, which is replaced.
     disk.set_capacity(used + 2 * BLOCK_SIZE as u64);
-    // Twice: the second one writes the other trailer.
+    // Twice: the second one writes other pages of hashes.
     for tag in [100, 200] {
         end = take(&mut store, write(end, 1, chunk(1, 0), 0, 8, tag));
         end = take(&mut store, write(end, 1, chunk(1, 0), 8, 8, tag));
@@ -221,7 +219,7 @@ fn the_room_is_there(mutant: Option<Mutant>) -> Check {
 #[test]
 fn what_was_filled_has_its_room_when_the_disk_is_full() {
     assert_eq!(the_room_is_there(None), Ok(()));
-    assert!(on_files(|| the_room_is_there(Some(Mutant::FillTakesNoRoom))).is_err());
+    assert!(the_room_is_there(Some(Mutant::FillTakesNoRoom)).is_err());
 }
 
 /// What is left for others after a fill: before its checkpoint, after a crash, and after its checkpoint.
@@ -301,11 +299,11 @@ fn is_a_change(mutant: Option<Mutant>) -> bool {
 #[test]
 fn a_resync_looks_at_a_chunk_that_was_filled() {
     assert!(is_a_change(None));
-    assert!(!on_files(|| is_a_change(Some(Mutant::FillIsNoChange))));
+    assert!(!is_a_change(Some(Mutant::FillIsNoChange)));
 }
 
 /// Three blocks of a chunk were written, and then its hashes were lost. An index still knows that the others are absent.
-fn without_a_trailer() -> (Store<SimDisk>, LogPosition) {
+fn without_hashes() -> (Store<SimDisk>, LogPosition) {
     let disk = SimDisk::new(64 << 20);
     let mut store = fresh(&disk, &StoreConfig::small());
     let end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 0), 0, 3, 10));
@@ -317,12 +315,12 @@ fn without_a_trailer() -> (Store<SimDisk>, LogPosition) {
 }
 
 #[test]
-fn a_fill_does_not_hide_that_a_trailer_was_lost() {
-    let (mut store, end) = without_a_trailer();
+fn a_fill_does_not_hide_that_hashes_were_lost() {
+    let (mut store, end) = without_hashes();
     let _ = take(&mut store, fill(end, chunk(1, 0), range(0, 4), 4));
     for _ in 0..2 {
         let (_, bad) = store.read_now(pg(0), chunk(1, 0), range(0, 4)).unwrap();
-        assert_eq!(bad.len(), if store.has_slots() { 3 } else { 4 }, "data that were lost read as zeros");
+        assert_eq!(bad.len(), 3, "data that were lost read as zeros");
         assert!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().damaged);
         checkpoint(&mut store);
     }
@@ -330,15 +328,12 @@ fn a_fill_does_not_hide_that_a_trailer_was_lost() {
 
 /// Whatever was in them, they are zeros now; their neighbours stay unknown.
 #[test]
-fn zeros_make_blocks_known_whose_trailer_was_lost() {
-    let (mut store, end) = without_a_trailer();
+fn zeros_make_blocks_known_whose_hashes_were_lost() {
+    let (mut store, end) = without_hashes();
     let end = take(&mut store, zeros(end, chunk(1, 0), range(1, 3), 3));
     for _ in 0..2 {
         let (bytes, bad) = store.read_now(pg(0), chunk(1, 0), range(0, 6)).unwrap();
-        assert_eq!(
-            bad.iter().map(|bad| bad.block.0).collect::<Vec<_>>(),
-            if store.has_slots() { &[0][..] } else { &[0, 4, 5] }
-        );
+        assert_eq!(bad.iter().map(|bad| bad.block.0).collect::<Vec<_>>(), [0]);
         assert!(bytes.iter().all(|byte| *byte == 0));
         let hashes = store.block_hashes(pg(0), chunk(1, 0)).unwrap();
         assert!(hashes.damaged);
@@ -378,35 +373,7 @@ fn the_room_of_a_filled_range_is_taken_on_a_real_filesystem_and_old_bytes_go() {
     assert!(directory.path().join("file").metadata().unwrap().blocks() * 512 >= 8 << 12);
 }
 
-/// A disk as it was formatted, or last opened, by a program that knew no fills.
-#[test]
-fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
-    let _files = OnFiles::begin();
-    for (version, opens) in [(1, true), (2, true), (3, true), (4, true), (6, false)] {
-        let disk = SimDisk::new(64 << 20);
-        let config = StoreConfig::small();
-        drop(fresh(&disk, &config));
-        disk.power_cycle(PowerLoss::KeepAll);
-        for seal in [SUPERBLOCK, STATE] {
-            let file = disk.open(seal.path, OpenMode::Existing).unwrap();
-            let mut bytes = crate::disk::read_file(&disk, seal.path).unwrap().unwrap();
-            bytes[8..12].copy_from_slice(&u32::to_le_bytes(version));
-            let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[24..]);
-            bytes[16..20].copy_from_slice(&crc.to_le_bytes());
-            file.write_at(&bytes, 0).unwrap();
-        }
-        let opened = Store::open(disk.clone(), expected(), config);
-        assert_eq!(opened.is_ok(), opens, "version {version}");
-        if let Err(error) = opened {
-            assert!(matches!(error, StoreError::OtherVersion { found: 6, .. }), "{error}");
-        } else {
-            let state = crate::disk::read_file(&disk, STATE.path).unwrap().unwrap();
-            assert_eq!(state[8], 2, "an older program must not open it again");
-        }
-    }
-}
-
-/// Small files, as many as are admitted: each has a chunk file of its own, with trailers that no entry carries.
+/// Small files, as many as are admitted: each has a slot of its own, with pages of hashes that no entry carries.
 #[test]
 fn what_is_admitted_of_small_new_chunks_finds_its_room() {
     let disk = SimDisk::new(64 << 20);
@@ -428,15 +395,3 @@ fn what_is_admitted_of_small_new_chunks_finds_its_room() {
     let ballast = disk.open(BALLAST_FILE, OpenMode::Existing).unwrap().len().unwrap();
     assert_eq!(ballast, config.ballast_bytes, "{count} of them took of the ballast");
 }
-
-super::model::also_on_files!(
-    a_fill_does_not_hide_that_a_trailer_was_lost,
-    a_fill_makes_absent_blocks_present_with_zeros_and_leaves_the_others,
-    a_resync_looks_at_a_chunk_that_was_filled,
-    what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more,
-    what_is_admitted_of_small_new_chunks_finds_its_room,
-    what_was_filled_has_its_room_when_the_disk_is_full,
-    zeros_come_over_what_is_there_in_the_file_and_in_the_journal,
-    zeros_make_blocks_known_whose_trailer_was_lost,
-    zeros_over_what_is_there_need_no_room_and_owe_none
-);

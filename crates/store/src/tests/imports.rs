@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// Without comments and without the tests at the end of each file.
+/// Without comments and without tests.
 fn code_of(path: &Path) -> String {
+    if path.ends_with("tests") {
+        return String::new();
+    }
     if path.is_dir() {
         return fs::read_dir(path).unwrap().map(|entry| code_of(&entry.unwrap().path())).collect();
     }
@@ -26,7 +29,12 @@ fn the_modules_of_the_store_have_no_import_cycle() {
         imports.entry(name.clone()).or_default().extend(named.filter(|other| *other != name).map(str::to_owned));
     }
     assert!(imports["store"].contains("slots"));
-    assert!(!imports["slots"].contains("files"), "format 5 knows of the earlier formats only through `unconverted`");
+    let users = imports.iter().filter(|(_, used)| used.contains("migrate")).map(|(name, _)| name.as_str());
+    assert_eq!(
+        Vec::from_iter(users),
+        ["fault", "inspect", "salvage", "store"],
+        "only these may read the earlier formats"
+    );
     while let Some(lowest) = imports.iter().find(|(_, used)| used.iter().all(|other| !imports.contains_key(other))) {
         imports.remove(&lowest.0.clone());
     }

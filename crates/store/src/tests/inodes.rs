@@ -1,8 +1,6 @@
-//! A disk without free inodes: it admits no more than it can apply, opens, and recovers when data are deleted.
+//! A disk without free inodes: it reports no free space, opens, and recovers when data are deleted.
 
-use super::model::{
-    OnFiles, VOLUME, block_bytes, chunk, entry, expected, fresh, identity, on_files, pg, reopen, small_chunks, write,
-};
+use super::model::{VOLUME, block_bytes, chunk, entry, expected, fresh, identity, pg, reopen, small_chunks, write};
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -40,24 +38,16 @@ fn leave_inodes(disk: &SimDisk, free: u64) {
 }
 
 #[test]
-fn a_disk_admits_no_more_chunks_than_it_has_inodes_for() {
-    let _files = OnFiles::begin();
-    let fill = |store: &mut Store<SimDisk>, object| {
-        let mut chunks = 0;
-        while chunks < 50 && store.space().writable_bytes() > 0 {
-            put(store, chunk(object, chunks), 10);
-            chunks += 1;
-        }
-        store.checkpoint_now().map(|()| chunks)
+fn a_disk_without_inodes_for_more_data_files_admits_nothing() {
+    let writable_bytes = |mutant| {
+        let (disk, mut store) = started(mutant);
+        assert!(store.space().writable_bytes() > 0);
+        leave_inodes(&disk, 0);
+        store.refresh_space().unwrap();
+        store.space().writable_bytes()
     };
-    let (_, mut store) = started(None);
-    // Each object has its chunks in other directories.
-    for object in 1..5 {
-        assert!(fill(&mut store, object).unwrap() >= 25, "object {object}");
-        delete(&mut store, object);
-        store.checkpoint_now().unwrap();
-    }
-    assert!(fill(&mut started(Some(Mutant::IgnoreInodes)).1, 1).unwrap_err().is_no_space());
+    assert_eq!(writable_bytes(None), 0);
+    assert!(writable_bytes(Some(Mutant::IgnoreInodes)) > 0);
 }
 
 #[test]
@@ -91,13 +81,7 @@ fn a_deletion_is_applied_although_earlier_writes_do_not_fit() {
             disk = SimDisk::new(64 << 20);
             disk.set_inodes(80);
             disk.attach("/ssd", SimDisk::new(64 << 20));
-            Store::format_with_journal(
-                &disk,
-                identity(),
-                &super::model::in_chosen_format(&StoreConfig::small()),
-                "/ssd",
-            )
-            .unwrap();
+            Store::format_with_journal(&disk, identity(), &StoreConfig::small(), "/ssd").unwrap();
             store = reopen(&disk, &StoreConfig::small());
             store.register_volume(VOLUME, small_chunks()).unwrap();
             store.create_pg(pg(0)).unwrap();
@@ -118,23 +102,6 @@ fn a_deletion_is_applied_although_earlier_writes_do_not_fit() {
     };
     for is_external in [false, true] {
         assert!(recovers(None, is_external));
-        assert!(!on_files(|| recovers(Some(Mutant::DeletionWaitsForSpace), is_external)));
+        assert!(!recovers(Some(Mutant::DeletionWaitsForSpace), is_external));
     }
 }
-
-#[test]
-fn a_deletion_removes_the_unfinished_files_of_a_failed_checkpoint() {
-    let _files = OnFiles::begin();
-    let (disk, mut store) = started(None);
-    (0..10).for_each(|index| put(&mut store, chunk(1, index), 10));
-    leave_inodes(&disk, 9);
-    assert!(store.checkpoint_now().unwrap_err().is_no_space());
-    delete(&mut store, 1);
-    store.checkpoint_now().unwrap();
-    assert_eq!(disk.files().into_iter().find(|path| path.starts_with("chunks/")), None);
-}
-
-super::model::also_on_files!(
-    a_deletion_is_applied_although_earlier_writes_do_not_fit,
-    a_disk_without_inodes_opens_and_applies_overwrites
-);

@@ -1,6 +1,6 @@
 //! Reads through layers, and holes (design 8.1).
 
-use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, on_files, pg, reopen, spoil_hashes, write};
+use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, spoil_hashes, write};
 use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig, TableJob};
@@ -60,7 +60,7 @@ fn describes(table: &BlockTable, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpoint() {
+fn a_block_table_hides_what_a_truncation_hides_and_is_right_across_a_checkpoint() {
     let are_right = |mutant: Option<Mutant>| {
         plant(mutant);
         let (mut store, reach) = (fresh(&SimDisk::new(64 << 20), &config()), Reach::Bytes(CHUNK_BYTES - 1000));
@@ -77,9 +77,7 @@ fn a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpo
         [before, job.run()].map(|table| describes(&table, &bytes))
     };
     assert_eq!(are_right(None), [true, true]);
-    assert_eq!(are_right(Some(Mutant::TableShowsHiddenBytes)), [false, true]);
-    // Pages of hashes do not change under a job.
-    assert_eq!(on_files(|| are_right(Some(Mutant::TableAcrossCheckpoint))), [true, false]);
+    assert_eq!(are_right(Some(Mutant::TableShowsHiddenBytes)), [false, false]);
 }
 
 fn any_range(random: &mut Random, most: u64) -> BlockRange {
@@ -157,7 +155,7 @@ fn a_file_of_holes_stays_and_takes_no_blocks() {
     assert_eq!(store.allocated_blocks(pg(0), layer(1).object).unwrap(), u64::from(BLOCKS));
 }
 
-fn bad_blocks_with_a_lost_trailer(mutant: Option<Mutant>) -> Vec<BadBlock> {
+fn bad_blocks_with_lost_hashes(mutant: Option<Mutant>) -> Vec<BadBlock> {
     let disk = SimDisk::new(64 << 20);
     plant(mutant);
     let mut store = fresh(&disk, &config());
@@ -171,14 +169,10 @@ fn bad_blocks_with_a_lost_trailer(mutant: Option<Mutant>) -> Vec<BadBlock> {
 }
 
 #[test]
-fn a_lost_trailer_ends_the_search_and_names_its_layer() {
+fn lost_hashes_end_the_search_and_name_their_layer() {
+    assert_eq!(bad_blocks_with_lost_hashes(Some(Mutant::DamagedIsAbsent)), [], "the planted bug reads what is below");
     assert_eq!(
-        bad_blocks_with_a_lost_trailer(Some(Mutant::DamagedIsAbsent)),
-        [],
-        "the planted bug reads what is below"
-    );
-    assert_eq!(
-        bad_blocks_with_a_lost_trailer(None),
+        bad_blocks_with_lost_hashes(None),
         ALL.blocks().map(|block| BadBlock { object: layer(1).object, block, expected: None }).collect::<Vec<_>>()
     );
 }
@@ -212,12 +206,3 @@ fn a_read_follows_a_block_that_has_moved_to_another_layer() {
     };
     assert_eq!([None, Some(Mutant::StaleLayerMap)].map(follows), [true, false]);
 }
-
-super::model::also_on_files!(
-    a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpoint,
-    a_file_of_holes_stays_and_takes_no_blocks,
-    a_lost_trailer_ends_the_search_and_names_its_layer,
-    a_read_follows_a_block_that_has_moved_to_another_layer,
-    a_read_that_a_write_and_a_prune_overtake_is_made_again,
-    each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_power_cut
-);

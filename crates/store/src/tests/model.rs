@@ -9,10 +9,9 @@ use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
-    NewFormat, ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
+    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
 };
 use bytes::Bytes;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, ChunkSize, ClusterId, DiskId, Effect, Entry,
@@ -53,54 +52,9 @@ pub fn small_chunks() -> ChunkSize {
     ChunkSize::new(64 << 10).unwrap()
 }
 
-thread_local! {
-    static NEW_FORMAT: Cell<NewFormat> = const { Cell::new(NewFormat::Slots) };
-}
-
-/// While it lives, the new stores of this thread have one file for each chunk, as before disk format 5.
-pub struct OnFiles(NewFormat);
-
-impl OnFiles {
-    #[must_use]
-    pub fn begin() -> Self {
-        Self(NEW_FORMAT.replace(NewFormat::ChunkFiles))
-    }
-}
-
-impl Drop for OnFiles {
-    fn drop(&mut self) {
-        NEW_FORMAT.set(self.0);
-    }
-}
-
-pub fn on_files<T>(test: impl FnOnce() -> T) -> T {
-    let _files = OnFiles::begin();
-    test()
-}
-
-/// Runs these tests of a module a second time, through [`on_files`].
-macro_rules! also_on_files {
-    ($($test:ident),+ $(,)?) => {
-        mod on_files {
-            mod second_tier {
-                $(#[test]
-                fn $test() {
-                    $crate::tests::model::on_files(super::super::$test);
-                })+
-            }
-        }
-    };
-}
-pub(crate) use also_on_files;
-
-/// For formatting a disk.
-pub fn in_chosen_format(config: &StoreConfig) -> StoreConfig {
-    StoreConfig { new_format: NEW_FORMAT.get(), ..config.clone() }
-}
-
 /// A formatted and opened store with two groups.
 pub fn fresh<D: Disk>(disk: &D, config: &StoreConfig) -> Store<D> {
-    Store::format(disk, identity(), &in_chosen_format(config)).unwrap();
+    Store::format(disk, identity(), config).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config.clone()).unwrap();
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
@@ -108,13 +62,9 @@ pub fn fresh<D: Disk>(disk: &D, config: &StoreConfig) -> Store<D> {
     as_in_a_node(store)
 }
 
-/// A new store of format 5 may use cuts, and a trim job has made its first data file.
+/// A trim job has made the new store's first data file.
 pub fn as_in_a_node<D: Disk>(mut store: Store<D>) -> Store<D> {
-    assert_eq!(store.has_slots(), NEW_FORMAT.get() == NewFormat::Slots);
-    if store.has_slots() {
-        store.allow_cuts();
-        store.trim_now(TrimWork::Queued).unwrap();
-    }
+    store.trim_now(TrimWork::Queued).unwrap();
     store
 }
 
@@ -124,7 +74,7 @@ pub fn place_of<D: Disk>(store: &Store<D>, chunk: ChunkId, block: u16) -> (Strin
     (blocks.path, blocks.offset_bytes + u64::from(block) * BLOCK_SIZE as u64)
 }
 
-/// Flips a bit in each page of hashes or trailer of a chunk of the first group.
+/// Flips a bit in each page of hashes of a chunk of the first group.
 pub fn spoil_hashes(disk: &SimDisk, store: &Store<SimDisk>, chunk: ChunkId) {
     for hashes in store.locate(pg(0), chunk).unwrap().hashes {
         assert!(disk.flip(&hashes.path, hashes.offset_bytes + 20, 1));
@@ -290,13 +240,9 @@ pub struct World<D: TestDisk = SimDisk> {
     /// The model after each operation since the last one known to be durable; the first is that one.
     pub past: Vec<Model>,
     pub epoch: u64,
-    /// Whether some entries fill blocks.
-    pub fills: bool,
     pub may_be_full: bool,
     /// Whether many writes begin where their chunk does, so that they may replace all that it has.
     pub streams: bool,
-    /// After so many more steps, some are trim jobs and steps of the conversion.
-    pub converts_after: Option<u64>,
     trim: Option<TrimJob<D>>,
     tag: u64,
     operation: u64,
@@ -331,13 +277,11 @@ impl<D: TestDisk> World<D> {
         Self {
             disk,
             config,
-            converts_after: store.has_slots().then_some(0),
             trim: None,
             store: Some(store),
             random: Random::new(seed),
             past: vec![model],
             epoch: 1,
-            fills: true,
             may_be_full: false,
             streams: false,
             tag: 0,
@@ -388,11 +332,10 @@ impl<D: TestDisk> World<D> {
     pub fn step(&mut self) -> Result<bool, String> {
         let choice = self.random.below(100);
         let group = pg(self.random.below(2) as u16);
-        self.converts_after = self.converts_after.map(|steps| steps.saturating_sub(1));
         let result = match choice {
             // Power failed between its removal and its creation.
             _ if !self.now().groups.contains_key(&group) => self.create_group(group),
-            _ if self.converts_after == Some(0) && self.random.chance(20) => self.background_part(),
+            _ if self.random.chance(20) => self.background_part(),
             0..45 => self.append(group),
             45..57 => self.commit(group),
             57..62 => self.cut(group),
@@ -453,7 +396,6 @@ impl<D: TestDisk> World<D> {
         let generation = TruncateGeneration(0);
         let other = |effect| entry(end, self.epoch, effect, Vec::new());
         let mut out = match self.random.below(100) {
-            0..70 if !self.fills => write(end, self.epoch, target, first, count, self.tag),
             0..58 => write(end, self.epoch, target, first, count, self.tag),
             kind @ 58..70 => {
                 let present = if kind < 64 { PresentBlocks::Keep } else { PresentBlocks::Zero };
@@ -573,17 +515,12 @@ impl<D: TestDisk> World<D> {
         Ok(())
     }
 
-    /// Begins a trim job or a step of the conversion, or ends a trim job.
+    /// Begins a trim job, or ends one.
     fn background_part(&mut self) -> Result<(), StoreError> {
         if self.trim.is_some() {
             return self.end_trim();
         }
-        let (index, choice) = (self.index(), self.random.below(4));
-        if choice < 2
-            && let Some(job) = self.store().begin_conversion(choice << 18)?
-        {
-            self.checkpoint = Some((CheckpointOrOutcome::Job(Box::new(job)), index));
-        }
+        let choice = self.random.below(4);
         self.trim = self.store().begin_trim(if choice == 3 { TrimWork::Sweep } else { TrimWork::Queued })?;
         Ok(())
     }
@@ -652,29 +589,17 @@ impl World {
         Self::on(SimDisk::new(64 << 20), StoreConfig::small(), seed)
     }
 
-    /// Its disk opens by the summaries in the inventory.
-    pub fn large(seed: u64) -> Self {
-        let survey_threads = 1 + (seed % 3) as usize;
-        Self::on(
-            SimDisk::new(64 << 20),
-            StoreConfig { checked_chunks: 1, survey_threads, ..StoreConfig::small() },
-            seed,
-        )
-    }
-
     /// Its journal fills each page that it begins.
     pub fn paged(seed: u64) -> Self {
         Self::on(SimDisk::new(64 << 20), StoreConfig { page_bytes: 4096, ..StoreConfig::small() }, seed)
     }
 
-    /// Its writes go to incoming files wherever they can.
+    /// Its writes go to incoming slots wherever they can.
     pub fn direct(seed: u64, mutant: Option<Mutant>) -> Self {
         let disk = SimDisk::new(64 << 20);
         disk.keep_open_files();
-        let spare_files = (seed % 3) as usize;
         plant(mutant);
-        let mut world = Self::on(disk, StoreConfig { spare_files, ..StoreConfig::small() }, seed);
-        world.store().allow_direct_writes().unwrap();
+        let mut world = Self::on(disk, StoreConfig::small(), seed);
         world.streams = true;
         world
     }
@@ -698,8 +623,6 @@ impl World {
         self.marks.clear();
         let interrupted = self.disk.is_off();
         self.disk.power_cycle(loss);
-        // `SimDisk` removes a directory durably at once. A file system that loses an unlink still has that file's directory.
-        self.disk.files().iter().for_each(|path| self.disk.make_dirs(crate::disk::parent(path)).unwrap());
         let opened = Store::open(self.disk.clone(), expected(), self.config.clone());
         let (store, report) = opened.map_err(|error| format!("opening after {loss:?}: {error}"))?;
         if report.corrupt_blocks > 0 || !report.damaged_chunks.is_empty() {

@@ -2,9 +2,7 @@
 
 use super::any_disk::AnyDisk;
 use super::crash_points::{Allowed, Recorded, crashes, laid_out, length, scratch};
-use super::model::{
-    Check, Model, OnFiles, VOLUME, World, chunk, expected, identity, in_chosen_format, pg, same_log, verify, write,
-};
+use super::model::{Check, Model, VOLUME, World, chunk, expected, identity, pg, same_log, verify, write};
 use crate::fault::{Names, Platter, Random, RecordingDisk, Survivors};
 use crate::mutants::plant;
 use crate::superblock::BALLAST_FILE;
@@ -12,8 +10,6 @@ use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::LogPosition;
 
 const STEPS: u64 = 45;
-/// The histories of these seeds go on until their disk is converted.
-const FIRST_CONVERTING_SEED: u64 = 1_000_000;
 /// Crashes at one point that are neither total loss nor no loss.
 const SAMPLES: u64 = 3;
 
@@ -27,15 +23,10 @@ fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> 
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
     let mut world = World::on(AnyDisk::new(disk.clone()), config(mutant), seed);
-    world.converts_after = world.converts_after.or((seed >= FIRST_CONVERTING_SEED).then_some(STEPS / 2));
     let mut recorded = Recorded::new();
     recorded.states(world.past.iter().cloned());
     recorded.step(disk.recorded(), 0);
-    let is_converting = |world: &mut World<_>| world.converts_after.is_some() && world.store().conversion().is_some();
-    for step in 0.. {
-        if step >= STEPS && !is_converting(&mut world) {
-            break;
-        }
+    for _ in 0..STEPS {
         if !world.step()? {
             return Err("a step failed".to_owned());
         }
@@ -58,7 +49,7 @@ fn recover(
 ) -> Result<(RealStore, usize), String> {
     let (store, report) =
         Store::open(AnyDisk::new(disk.clone()), expected(), config.clone()).map_err(|e| format!("opening: {e}"))?;
-    if report.corrupt_blocks > 0 || !report.damaged_chunks.is_empty() || !report.unknown_files.is_empty() {
+    if report.corrupt_blocks > 0 || !report.damaged_chunks.is_empty() {
         return Err(format!("damage: {report:?}"));
     }
     let found = allowed.iter().rposition(|model| same_log(model, &store));
@@ -182,7 +173,7 @@ fn on_a_real_disk_a_skipped_fsync_is_caught() {
 fn an_interrupted_format_is_recognised_or_complete() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    Store::format(&AnyDisk::new(disk.clone()), identity(), &in_chosen_format(&config(None))).unwrap();
+    Store::format(&AnyDisk::new(disk.clone()), identity(), &config(None)).unwrap();
     let trace = disk.take();
     let mut platter = Platter::default();
     let mut complete = 0;
@@ -231,48 +222,12 @@ fn a_recorded_run_laid_out_in_full_is_what_is_on_the_disk() {
     }
 }
 
-super::model::also_on_files!(an_interrupted_format_is_recognised_or_complete);
-
-mod full_tier {
-    use super::*;
-
-    crate::tests::model::also_on_files!(
-        a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_syncs_allow
-    );
-}
-
 mod second_tier {
     use super::*;
 
     #[test]
-    fn the_same_holds_across_a_conversion() {
-        let _files = OnFiles::begin();
-        for seed in (FIRST_CONVERTING_SEED..).take(seeds() as usize) {
-            crash_everywhere(seed, None, SAMPLES).unwrap_or_else(|error| panic!("{error}"));
-        }
-    }
-
-    #[test]
-    fn on_a_real_disk_a_skipped_sync_of_names_is_caught() {
-        let _files = OnFiles::begin();
-        assert!(caught(Mutant::SkipNameSync));
-    }
-
-    #[test]
     fn on_a_real_disk_a_mark_before_its_fsync_is_caught() {
         assert!(caught(Mutant::MarkBeforeFsync));
-    }
-
-    #[test]
-    fn on_a_real_disk_trimming_before_trailers_are_synced_is_caught() {
-        let _files = OnFiles::begin();
-        assert!(caught(Mutant::TrimBeforeTrailerSync));
-    }
-
-    #[test]
-    fn on_a_real_disk_noting_trailers_before_they_are_synced_is_caught() {
-        let _files = OnFiles::begin();
-        assert!(caught(Mutant::InventoryBeforeSync));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Two jobs rely on syncs of one file or directory, and the kernel reports the error to one of them.
 
-use super::model::{OnFiles, at, block_bytes, chunk, fresh, pg, reopen, write};
+use super::model::{at, block_bytes, chunk, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -41,12 +41,9 @@ fn a_writeback_error_is_reported_once_to_each_open_file() {
 fn a_flush_fails_when_a_checkpoint_has_received_its_writeback_error() {
     let loses_flushed_write = |mutant, directory: &str| {
         let (disk, mut store) = started(mutant);
-        if directory == "incoming" {
-            store.allow_direct_writes().unwrap();
-        }
         commit(&mut store, 0);
         let (sync, checkpoint) = (store.begin_sync().unwrap().unwrap(), store.begin_checkpoint().unwrap().unwrap());
-        disk.fail_writeback(if directory == "incoming" && store.has_slots() { "data" } else { directory }, Errno::IO);
+        disk.fail_writeback(directory, Errno::IO);
         assert!(checkpoint.run().result.is_err());
         if store.finish_sync(sync.run()).is_err() {
             return false;
@@ -56,7 +53,7 @@ fn a_flush_fails_when_a_checkpoint_has_received_its_writeback_error() {
         let store = reopen(&disk, &StoreConfig::small());
         store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 1)).unwrap().0 != block_bytes(10)
     };
-    for directory in ["journal", "incoming"] {
+    for directory in ["journal", "data"] {
         assert!(!loses_flushed_write(None, directory), "{directory}");
         assert!(loses_flushed_write(Some(Mutant::SyncErrorSeenOnce), directory), "{directory}");
     }
@@ -65,15 +62,11 @@ fn a_flush_fails_when_a_checkpoint_has_received_its_writeback_error() {
 #[test]
 fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
     type OtherJob = fn(&SimDisk, &mut Store<SimDisk>);
-    let others: [(&str, OtherJob); 3] = [
+    let others: [(&str, OtherJob); 2] = [
         ("journal", |disk, store| {
             let sync = store.begin_sync().unwrap().unwrap();
             disk.fail_writeback("journal", Errno::IO);
             drop(sync.run());
-        }),
-        ("chunk file", |disk, store| {
-            disk.fail_syncs(1);
-            store.repair_block(pg(0), chunk(1, 0), BlockIndex(0), &block_bytes(10)).unwrap_err();
         }),
         ("directory", |disk, store| {
             disk.fail_syncs(1);
@@ -82,8 +75,6 @@ fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
     ];
     for (shared, other) in others {
         let succeeds = |mutant| {
-            // A checkpoint syncs a data file through a descriptor of its own.
-            let _files = (shared == "chunk file").then(OnFiles::begin);
             let (disk, mut store) = started(mutant);
             commit(&mut store, 0);
             store.checkpoint_now().unwrap();
@@ -98,16 +89,8 @@ fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
 
 #[test]
 fn a_sync_that_fails_for_lack_of_space_is_not_retried() {
-    let _files = OnFiles::begin();
     let (disk, mut store) = started(None);
     commit(&mut store, 0);
-    disk.open("dirty", OpenMode::Create).unwrap().write_at(&[1], 0).unwrap();
-    disk.fail_writeback("dirty", Errno::NOSPC);
+    disk.fail_writeback("data", Errno::NOSPC);
     assert!(store.checkpoint_now().is_err() && store.failure().is_some());
-    assert!(store.disk().sync_all().is_err());
 }
-
-super::model::also_on_files!(
-    a_checkpoint_fails_when_another_job_has_received_its_sync_error,
-    a_flush_fails_when_a_checkpoint_has_received_its_writeback_error
-);

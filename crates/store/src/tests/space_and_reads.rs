@@ -1,8 +1,6 @@
-//! Full disks, cold reads, damaged chunk files, and readers that race a checkpoint.
+//! Full disks, cold reads, damaged chunks, and readers that race a checkpoint.
 
-use super::model::{
-    OnFiles, at, block_bytes, chunk, expected, fresh, on_files, pg, place_of, reopen, spoil_hashes, write,
-};
+use super::model::{at, block_bytes, chunk, expected, fresh, pg, place_of, reopen, spoil_hashes, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -13,8 +11,8 @@ fn one(block: u16) -> BlockRange {
     BlockRange::new(BlockIndex(block), 1)
 }
 
-/// A store whose one chunk has three blocks in its file.
-fn with_chunk_file(disk: &SimDisk) -> Store<SimDisk> {
+/// A store whose one chunk has three blocks in its slot.
+fn with_stored_chunk(disk: &SimDisk) -> Store<SimDisk> {
     let mut store = fresh(disk, &StoreConfig { retained_segments: 0, ..StoreConfig::small() });
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 3, 10)]).unwrap();
     store.set_committed(pg(0), at(1, 1)).unwrap();
@@ -27,15 +25,13 @@ fn flip_second_block(disk: &SimDisk, store: &Store<SimDisk>) {
     assert!(disk.flip(&path, offset + 7, 4));
 }
 
-/// When all hashes of that chunk are lost. An index still knows which blocks are absent.
-const fn unknown_blocks(store: &Store<SimDisk>) -> usize {
-    if store.has_slots() { 3 } else { 16 }
-}
+/// When all hashes of that chunk are lost. The index still knows which blocks are absent.
+const UNKNOWN_BLOCKS: usize = 3;
 
 #[test]
-fn a_flipped_bit_in_a_chunk_file_is_reported_with_the_hash_that_should_be_and_repaired() {
+fn a_flipped_bit_in_a_slot_is_reported_with_the_hash_that_should_be_and_repaired() {
     let disk = SimDisk::new(64 << 20);
-    let mut store = with_chunk_file(&disk);
+    let mut store = with_stored_chunk(&disk);
     flip_second_block(&disk, &store);
     let (_, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 4)).unwrap();
     assert_eq!(bad.len(), 1);
@@ -59,19 +55,19 @@ fn bad_blocks(disk: &SimDisk, mutant: Option<Mutant>) -> usize {
 #[test]
 fn a_read_believes_only_what_verifies() {
     let disk = SimDisk::new(64 << 20);
-    let store = with_chunk_file(&disk);
+    let store = with_stored_chunk(&disk);
     flip_second_block(&disk, &store);
     assert_eq!(bad_blocks(&disk, None), 1);
     assert_eq!(bad_blocks(&disk, Some(Mutant::UnverifiedRead)), 0);
     spoil_hashes(&disk, &store, chunk(1, 0));
-    assert_eq!(bad_blocks(&disk, None), unknown_blocks(&store));
+    assert_eq!(bad_blocks(&disk, None), UNKNOWN_BLOCKS);
     assert_eq!(bad_blocks(&disk, Some(Mutant::DamagedIsAbsent)), 0);
 }
 
 #[test]
 fn an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read() {
     let disk = SimDisk::new(64 << 20);
-    let store = with_chunk_file(&disk);
+    let store = with_stored_chunk(&disk);
     let (path, offset) = place_of(&store, chunk(1, 0), 2);
     assert!(disk.make_unreadable(&path, offset));
     let (bytes, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 3)).unwrap();
@@ -80,15 +76,15 @@ fn an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read() {
 }
 
 #[test]
-fn a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros() {
+fn a_chunk_whose_hashes_are_lost_is_damaged_and_never_reads_as_zeros() {
     let disk = SimDisk::new(64 << 20);
-    spoil_hashes(&disk, &with_chunk_file(&disk), chunk(1, 0));
+    spoil_hashes(&disk, &with_stored_chunk(&disk), chunk(1, 0));
     disk.power_cycle(PowerLoss::LoseAll);
     let (mut store, report) = Store::open(disk, expected(), StoreConfig::small()).unwrap();
     assert_eq!(report.damaged_chunks, vec![(pg(0), chunk(1, 0))]);
     assert!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().damaged);
     assert!(store.is_damaged(pg(0)).unwrap());
-    let unknown = unknown_blocks(&store);
+    let unknown = UNKNOWN_BLOCKS;
     assert!(
         store.present_blocks(pg(0), chunk(1, 0)).unwrap()[..unknown].iter().all(|present| *present),
         "it has no holes"
@@ -117,22 +113,9 @@ fn a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros() {
 }
 
 #[test]
-fn trailers_that_are_lost_meanwhile_are_noticed_when_the_file_is_opened_again() {
-    let _files = OnFiles::begin();
-    let disk = SimDisk::new(64 << 20);
-    let store = with_chunk_file(&disk);
-    spoil_hashes(&disk, &store, chunk(1, 0));
-    assert!(!store.is_damaged(pg(0)).unwrap());
-    store.chunk_cache().forget(pg(0), chunk(1, 0));
-    let (_, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 1)).unwrap();
-    assert_eq!(bad.len(), 1);
-    assert!(store.is_damaged(pg(0)).unwrap());
-}
-
-#[test]
 fn a_cold_read_refuses_to_wait_and_then_waits_elsewhere() {
     let disk = SimDisk::new(64 << 20);
-    let store = with_chunk_file(&disk);
+    let store = with_stored_chunk(&disk);
     disk.set_cold(true);
     let job = store.prepare_read(pg(0), chunk(1, 0), one(0)).unwrap();
     assert!(job.try_now().is_none());
@@ -245,7 +228,7 @@ fn ballast_comes_back(mutant: Option<Mutant>, by_opening: bool) -> bool {
 fn a_ballast_that_did_not_fit_back_is_taken_again_by_a_later_checkpoint_and_by_opening() {
     for by_opening in [false, true] {
         assert!(ballast_comes_back(None, by_opening));
-        assert!(!on_files(|| ballast_comes_back(Some(Mutant::ForgetBallast), by_opening)));
+        assert!(!ballast_comes_back(Some(Mutant::ForgetBallast), by_opening));
     }
 }
 
@@ -405,7 +388,7 @@ fn deleted_chunks_are_absent(store: &Store<SimDisk>, deleted: &[ChunkId]) -> Res
 }
 
 /// Two chunks are deleted and the next in turn finds no room: not at all, or not before the ballast is given up.
-fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: bool) -> Result<(), String> {
+fn removed_before_no_room(ballast_bytes: u64, in_cache: bool) -> Result<(), String> {
     let disk = SimDisk::new(64 << 20);
     let config = StoreConfig { ballast_bytes, ..StoreConfig::small() };
     let mut store = fresh(&disk, &config);
@@ -423,7 +406,6 @@ fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: 
     store.checkpoint_now().unwrap();
     drop(store);
     disk.power_cycle(PowerLoss::LoseAll);
-    plant(mutant);
     let mut store = reopen(&disk, &config);
     for chunk in deleted.into_iter().filter(|_| in_cache) {
         store.read_now(pg(0), chunk, one(0)).unwrap();
@@ -439,8 +421,6 @@ fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: 
     let used = store.space().total_bytes - crate::Disk::usage(&disk).unwrap().free_bytes;
     disk.set_capacity(used);
     let ended = store.checkpoint_now();
-    let files = disk.files();
-    assert!(!files.iter().any(|file| file == &crate::files::chunk_file::chunk_path(pg(0), deleted[0])), "{files:?}");
     match ended {
         Err(error) if error.is_no_space() && ballast_bytes == 0 => {}
         Ok(()) if ballast_bytes > 0 => {}
@@ -472,15 +452,9 @@ fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: 
 }
 
 #[test]
-fn a_chunk_whose_file_is_removed_before_there_is_no_room_for_another_is_gone() {
+fn a_chunk_that_is_removed_before_there_is_no_room_for_another_is_gone() {
     for (ballast_bytes, in_cache) in [(0, false), (0, true), (512 << 10, false), (512 << 10, true)] {
-        let of = |mutant| removed_before_no_room(mutant, ballast_bytes, in_cache);
-        assert_eq!(of(None), Ok(()), "{ballast_bytes} {in_cache}");
-        // With a ballast the same checkpoint goes on, and notes what it did.
-        if ballast_bytes == 0 {
-            let noticed = on_files(|| of(Some(Mutant::KeepRemovedChunk))).unwrap_err();
-            assert!(noticed.contains("is missed"), "{noticed}");
-        }
+        assert_eq!(removed_before_no_room(ballast_bytes, in_cache), Ok(()), "{ballast_bytes} {in_cache}");
     }
 }
 
@@ -502,17 +476,3 @@ fn entries_that_do_not_follow_or_are_malformed_change_nothing() {
     let error = store.cut_tail(pg(0), LogPosition::ZERO).err().unwrap();
     assert!(matches!(error, StoreError::CutBelowCommitted { .. }));
 }
-
-super::model::also_on_files!(
-    a_ballast_that_did_not_fit_back_is_taken_again_by_a_later_checkpoint_and_by_opening,
-    a_chunk_whose_file_is_removed_before_there_is_no_room_for_another_is_gone,
-    a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros,
-    a_cold_read_refuses_to_wait_and_then_waits_elsewhere,
-    a_disk_without_any_space_fails_the_checkpoint_and_recovers_when_space_comes_back,
-    a_flipped_bit_in_a_chunk_file_is_reported_with_the_hash_that_should_be_and_repaired,
-    a_full_disk_opens_again_and_again,
-    a_full_disk_refuses_credits_and_still_applies_what_was_sequenced_and_deletes,
-    a_read_believes_only_what_verifies,
-    a_read_that_was_overtaken_by_checkpoints_says_retry_or_returns_verified_blocks,
-    an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read
-);

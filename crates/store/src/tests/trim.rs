@@ -1,13 +1,12 @@
-//! Discards and deletions free their space in runs, and a checkpoint leaves most of that to trim jobs.
+//! Discards and deletions free their space in runs, and a checkpoint leaves that to trim jobs.
 
 use super::any_disk::AnyDisk;
-use super::model::{BLOCKS, OnFiles, World, block_bytes, chunk, entry, fresh, pg, place_of, write};
+use super::model::{BLOCKS, World, block_bytes, chunk, entry, fresh, pg, place_of, write};
 use crate::disk::Disk;
 use crate::fault::{Names, Operation, PowerLoss, Random, RecordingDisk, SimDisk};
-use crate::files::trim::TRASH_DIR;
 use crate::mutants::plant;
 use crate::{Mutant, Store, StoreConfig, TrimWork};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, ObjectId, TruncateGeneration};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, TruncateGeneration};
 
 const CHUNKS: u32 = 20;
 
@@ -49,31 +48,29 @@ fn write_and_apply<D: Disk>(store: &mut Store<D>, chunk: ChunkId, first: u16, co
     apply(store);
 }
 
-fn filled<D: Disk>(disk: &D, frees_per_checkpoint: usize, mutant: Option<Mutant>) -> Store<D> {
+fn filled<D: Disk>(disk: &D, mutant: Option<Mutant>) -> Store<D> {
     plant(mutant);
-    let config =
-        StoreConfig { frees_per_checkpoint, swept_chunks: 4, segment_bytes: 128 << 10, ..StoreConfig::small() };
+    let config = StoreConfig { swept_chunks: 4, segment_bytes: 128 << 10, ..StoreConfig::small() };
     let mut store = fresh(disk, &config);
     (0..CHUNKS).for_each(|index| write_and_apply(&mut store, chunk(1, index), 0, BLOCKS));
     store
 }
 
 #[test]
-fn a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them() {
+fn a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_none_of_them() {
     let sim = SimDisk::new(64 << 20);
     let disk = RecordingDisk::new(sim.clone(), Names::default(), 1);
-    let mut store = filled(&AnyDisk::new(disk.clone()), 3, None);
+    let mut store = filled(&AnyDisk::new(disk.clone()), None);
     let punches = || disk.take().iter().filter(|it| matches!(it, Operation::Punch { .. })).count();
     (0..CHUNKS).for_each(|index| commit(&mut store, discard(chunk(1, index), 1, BLOCKS - 1)));
     apply(&mut store);
-    let by_checkpoint = if store.has_slots() { 0 } else { 3 };
-    assert_eq!(punches(), by_checkpoint);
+    assert_eq!(punches(), 0);
     let last = chunk(1, CHUNKS - 1);
     let (bytes, bad) = store.read_now(pg(0), last, BlockRange::new(BlockIndex(1), 1)).unwrap();
     assert!(bad.is_empty() && bytes == vec![0; BLOCK_SIZE], "a discarded block reads as zeros before it is punched");
 
-    assert!(trim_all(&mut store) >= CHUNKS as usize - by_checkpoint, "a job goes on although its time is over");
-    assert_eq!(punches(), CHUNKS as usize - by_checkpoint);
+    assert!(trim_all(&mut store) >= CHUNKS as usize, "a job goes on although its time is over");
+    assert_eq!(punches(), CHUNKS as usize);
     sim.sync_all().unwrap();
     for index in 0..CHUNKS {
         let takes_room = |block| {
@@ -87,7 +84,7 @@ fn a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them() {
 #[test]
 fn a_block_that_was_written_again_is_not_punched() {
     let survives = |mutant| {
-        let mut store = filled(&SimDisk::new(64 << 20), 0, mutant);
+        let mut store = filled(&SimDisk::new(64 << 20), mutant);
         commit(&mut store, discard(chunk(1, 0), 1, 8));
         apply(&mut store);
         write_and_apply(&mut store, chunk(1, 0), 4, 1);
@@ -99,35 +96,10 @@ fn a_block_that_was_written_again_is_not_punched() {
 }
 
 #[test]
-fn removed_files_wait_in_the_trash_and_go_also_after_a_restart() {
-    let _files = OnFiles::begin();
-    for (restarts, is_whole_replica) in [(false, false), (true, false), (false, true), (true, true)] {
-        let disk = SimDisk::new(64 << 20);
-        let mut store = filled(&disk, 3, None);
-        let count = |dir: &str| disk.files().iter().filter(|path| path.starts_with(dir)).count();
-        if is_whole_replica {
-            store.remove_pg(pg(0)).unwrap();
-        } else {
-            commit(&mut store, Effect::DeleteObject { object: ObjectId(1) });
-        }
-        store.checkpoint_now().unwrap();
-        assert_eq!([count("chunks"), count(TRASH_DIR)], [0, CHUNKS as usize - 3]);
-        if restarts {
-            let config = store.config().clone();
-            drop(store);
-            disk.power_cycle(PowerLoss::LoseAll);
-            store = super::model::reopen(&disk, &config);
-        }
-        trim_all(&mut store);
-        assert_eq!(count(TRASH_DIR), 0);
-    }
-}
-
-#[test]
 fn trim_jobs_lose_nothing_in_any_history_with_crashes() {
     for seed in 0..super::crash::seeds() / 3 {
         let mut world = if seed % 2 == 0 { World::new(seed, None) } else { World::direct(seed, None) };
-        (world.config.frees_per_checkpoint, world.config.swept_chunks) = (seed as usize % 3, 2);
+        world.config.swept_chunks = 2;
         world.crash(PowerLoss::KeepAll).unwrap();
         let mut random = Random::new(seed);
         for round in 0..3 {
@@ -150,9 +122,3 @@ fn trim_jobs_lose_nothing_in_any_history_with_crashes() {
         }
     }
 }
-
-super::model::also_on_files!(
-    a_block_that_was_written_again_is_not_punched,
-    a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them,
-    trim_jobs_lose_nothing_in_any_history_with_crashes
-);

@@ -2,9 +2,7 @@
 //! no other. The simulator's oracle of forgotten changes rests on this.
 
 use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
-use crate::fault::{Fate, PowerLoss, SimDisk, first_change};
-use crate::files::chunk_file::chunk_path;
-use crate::superblock::CHUNKS_DIR;
+use crate::fault::{PowerLoss, SimDisk, first_change};
 use crate::{Coverage, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, PresentBlocks, TruncateGeneration};
 
@@ -26,7 +24,7 @@ fn config() -> StoreConfig {
 }
 
 impl Replica {
-    /// A checkpoint has just removed the file of `EMPTIED`. The store defers, and its disk takes no further write.
+    /// A checkpoint has just removed `EMPTIED`. The store defers, and its disk takes no further write.
     fn after_a_removal() -> Self {
         let disk = SimDisk::new(64 << 20);
         let store = fresh(&disk, &config());
@@ -39,14 +37,10 @@ impl Replica {
         replica.store.checkpoint_now().unwrap();
         replica.append(&write(replica.end(), 1, IN_JOURNAL, 0, 1, 30));
         replica.store.defer_writes(true).unwrap();
-        replica.disk.power_off_when(Fate::Removed, CHUNKS_DIR);
         let job = replica.store.begin_checkpoint().unwrap().unwrap();
         replica.store.finish_checkpoint(job.run()).unwrap();
         assert!(replica.store.locate(pg(0), EMPTIED).is_none());
-        assert!(!replica.disk.files().contains(&chunk_path(pg(0), EMPTIED)));
-        if replica.store.has_slots() {
-            replica.disk.power_off_after(1);
-        }
+        replica.disk.power_off_after(1);
         replica
     }
 
@@ -133,8 +127,3 @@ fn an_unwritten_removal_or_rewrite_takes_no_earlier_change_of_its_chunk_with_it(
     assert_eq!(first_block(IN_FILE), (block_bytes(20).into(), vec![]));
     assert_eq!(first_block(IN_JOURNAL), (block_bytes(30).into(), vec![]));
 }
-
-super::model::also_on_files!(
-    a_kill_after_a_removal_forgets_a_chunk_only_together_with_the_unwritten_entry_that_made_it,
-    an_unwritten_removal_or_rewrite_takes_no_earlier_change_of_its_chunk_with_it
-);

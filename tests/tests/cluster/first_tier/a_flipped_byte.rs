@@ -41,7 +41,7 @@ fn a_flipped_byte_is_read_around_repaired_and_reported() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|chunk| chunk["trailer"]["bad_blocks"].as_array().map_or(0, Vec::len))
+        .map(|chunk| chunk["entry"]["bad_blocks"].as_array().map_or(0, Vec::len))
         .sum::<usize>();
     assert!(still_bad < flipped.len(), "nothing was rewritten on disk");
     eprintln!("{} bytes flipped, {repaired} blocks repaired, {still_bad} wait for scrub", flipped.len());

@@ -274,7 +274,7 @@ pub fn check_disk(path: &Path, cluster: ClusterId, node: NodeId) -> Result<(), O
 /// Whether an opening would migrate the disk first, which may take hours. Changes nothing, and works beside a running node.
 #[must_use]
 pub fn needs_migration(path: &Path) -> bool {
-    path.join("chunks").is_dir()
+    NodeDisk::new(path).is_ok_and(|disk| weft_store::needs_migration(&disk))
 }
 
 /// Opens and recovers one disk of this node. Blocks.
@@ -318,7 +318,6 @@ pub fn open_on<D: Disk>(
 ) -> Result<OpenedDisk<D>, OpenDiskError> {
     let source = |source| OpenDiskError::Directory { path: path.to_owned(), source };
     let (mut store, report) = Store::open(disk.clone(), Expected { cluster, disk: None, node: None }, config.clone())?;
-    store.allow_cuts();
     let id = store.identity().disk;
     let last_run = |source| OpenDiskError::LastRun { path: path.to_owned(), source };
     let cache_life = cache_life().map_err(|error| last_run(error.into()))?;

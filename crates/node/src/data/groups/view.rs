@@ -202,7 +202,7 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
     }
 
     fn takes_rewrites(&self) -> bool {
-        self.store.takes_rewrites(self.pg)
+        true
     }
 
     fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId> {

@@ -39,7 +39,7 @@ impl Bench {
         let config = StoreConfig {
             backlog_bytes: 1 << 20,
             deferred_blocks: LARGE_BLOCKS,
-            reads_trailers_elsewhere: true,
+            reads_hashes_elsewhere: true,
             ..StoreConfig::small()
         };
         let (mut node, disk) = node_on(&config);

@@ -3,20 +3,23 @@
 //! Guarantees: entries are called whole only if all frames that can be found form one chain. Must not know: what an entry means.
 
 use super::{Loading, Record, decode, read_frame};
-use crate::chunk_entry::{Chunks, PageNumber};
+use crate::chunk_entry::{Chunks, Home, PageNumber};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::layout::{INDEX_FILES, PAGE_BYTES, page_offset};
 use crate::record::le32;
 use crate::state::{FrameRef, IndexState};
+use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use weft_types::{LogPosition, PgId};
+use std::marker::PhantomData;
+use weft_types::{ChunkId, LogPosition, PgId};
 
 /// The page's number and its CRC.
 type Name = (u32, u32);
 
-/// The frames of both copies, as chains that each begin with their newest frame.
-pub(crate) struct Chains<F> {
+/// The frames of both copies, as chains that each begin with their newest frame. Homes are stored as `H`.
+pub(crate) struct Chains<F, H> {
+    homes: PhantomData<H>,
     copies: Vec<F>,
     /// The newest first, as far as that can be told.
     chains: Vec<Vec<Name>>,
@@ -28,7 +31,7 @@ struct Link {
     newest: BTreeMap<PgId, LogPosition>,
 }
 
-impl<F: DiskFile> Chains<F> {
+impl<F: DiskFile, H: DeserializeOwned> Chains<F, H> {
     /// `newest` is what the state file names, if there is one.
     pub(crate) fn find(disk: &impl Disk<File = F>, newest: Option<FrameRef>) -> Self {
         let copies: Vec<F> = INDEX_FILES.iter().filter_map(|path| disk.open(path, OpenMode::ReadOnly).ok()).collect();
@@ -37,7 +40,9 @@ impl<F: DiskFile> Chains<F> {
             for number in 0..u32::try_from(file.len().unwrap_or(0) / PAGE_BYTES as u64).unwrap_or(0) {
                 let mut page = [0; PAGE_BYTES];
                 let is_read = file.read_exact_at(&mut page, page_offset(PageNumber(number))).is_ok();
-                let Some(records) = decode(&page).filter(|records| is_read && !records.is_empty()) else { continue };
+                let Some(records) = decode::<H>(&page).filter(|records| is_read && !records.is_empty()) else {
+                    continue;
+                };
                 let mut newest = BTreeMap::new();
                 for record in records {
                     if let Record::Chunk(pg, _, Some(base)) = record {
@@ -70,7 +75,7 @@ impl<F: DiskFile> Chains<F> {
             let sum = newest.values().map(|it| u128::from(it.epoch.0) + u128::from(it.sequence.0)).sum::<u128>();
             Reverse((sum, chain.len()))
         });
-        Self { copies, chains }
+        Self { homes: PhantomData, copies, chains }
     }
 
     pub(crate) fn is_one(&self) -> bool {
@@ -85,8 +90,8 @@ impl<F: DiskFile> Chains<F> {
         Some(IndexState { allocated_pages: 0, newest, frames: chain.len() as u32, rewrite: None })
     }
 
-    pub(crate) fn entries(&self) -> BTreeMap<PgId, Chunks> {
-        let mut groups = BTreeMap::<PgId, Loading>::new();
+    pub(crate) fn entries(&self, mut home_of: impl FnMut(PgId, ChunkId, H) -> Home) -> BTreeMap<PgId, Chunks> {
+        let mut groups = BTreeMap::<PgId, Loading<H>>::new();
         for &(number, crc) in self.chains.iter().flatten() {
             let frame = FrameRef { number: PageNumber(number), crc };
             let records = self.copies.iter().find_map(|file| decode(&read_frame(file, frame)?));
@@ -97,7 +102,7 @@ impl<F: DiskFile> Chains<F> {
                 }
             }
         }
-        let finished = groups.into_iter().map(|(pg, group)| (pg, group.finish()));
+        let finished = groups.into_iter().map(|(pg, group)| (pg, group.finish(pg, &mut home_of)));
         finished.filter(|(_, chunks)| !chunks.is_empty()).collect()
     }
 }

@@ -1,6 +1,7 @@
 //! A store with cuts shows what one without them shows, and works by what has changed (design 6.5).
 
 use super::*;
+use crate::StoreConfig;
 use crate::fault::Random;
 use crate::owner_thread::take_visits;
 use weft_types::{LogPosition, ObjectId};
@@ -55,12 +56,15 @@ fn next_entry(random: &mut Random, end: LogPosition) -> Entry {
 }
 
 fn live_side_by_side(seed: u64) {
-    let (mut rigs, mut random) = ([Rig::with_slots(0), Rig::with_files(0)], Random::new(seed));
+    let configs = [Rig::config(), StoreConfig { cuts_above_chunks: usize::MAX, ..Rig::config() }];
+    let (mut rigs, mut random) = ([Rig::with_slots(0), Rig::with_slots(0)], Random::new(seed));
+    rigs[1].store.sync_now().unwrap();
+    rigs[1].restart_with(PowerLoss::KeepAll, &configs[1]);
     let (mut jobs, mut most_dead) = ([None, None], 0);
     for step in 0..400 {
         let (choice, end) = (random.below(100), rigs[0].store.log_end(pg(0)).unwrap());
         let next = next_entry(&mut random, end);
-        for (rig, job) in rigs.iter_mut().zip(&mut jobs) {
+        for ((rig, job), config) in rigs.iter_mut().zip(&mut jobs).zip(&configs) {
             match choice {
                 0..65 => drop(rig.store.append(pg(0), &[&next]).unwrap()),
                 65..78 => rig.store.set_committed(pg(0), end).unwrap(),
@@ -71,8 +75,7 @@ fn live_side_by_side(seed: u64) {
                 _ => {
                     let committed = rig.store.committed(pg(0)).unwrap();
                     *job = None;
-                    rig.restart(PowerLoss::KeepAll);
-                    rig.store.allow_cuts();
+                    rig.restart_with(PowerLoss::KeepAll, config);
                     rig.store.set_committed(pg(0), committed).unwrap();
                 }
             }

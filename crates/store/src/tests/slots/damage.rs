@@ -4,7 +4,7 @@ use super::{Rig, WHOLE, catches};
 use crate::chunk_entry::Home;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, forge_block};
-use crate::inspect::ChunkFiles;
+use crate::inspect::StoredChunks;
 use crate::layout::{HASHES_FILE, INDEX_FILES, page_offset};
 use crate::superblock::read_state;
 use crate::tests::model::{block_bytes, chunk, expected, pg, small_chunks};
@@ -23,7 +23,7 @@ fn a_bad_page_costs_the_blocks_that_it_names_and_they_never_turn_into_holes() {
             rig.restart(PowerLoss::KeepAll);
             assert_eq!((rig.unknown_blocks(0), rig.bad_blocks(1)), (Vec::from_iter(8..14), vec![]));
             assert!(rig.store.is_damaged(pg(0)).unwrap());
-            assert!(ChunkFiles::of(&rig.disk).unwrap().describe(pg(0), chunk(1, 0)).unwrap().unwrap().newest_is_lost);
+            assert!(StoredChunks::of(&rig.disk).unwrap().describe(pg(0), chunk(1, 0)).unwrap().unwrap().newest_is_lost);
 
             rig.write(0, 8..10);
             rig.discard(0, 10..11);
@@ -262,8 +262,8 @@ fn an_index_in_which_two_chunks_share_a_slot_or_a_page_is_refused() {
         let chunks = Arc::make_mut(&mut rig.store.group_mut(pg(0)).unwrap().chunks);
         let [other, own] = [0, 1].map(|index| chunks[&chunk(1, index)].home.clone());
         chunks.get_mut(&chunk(1, 1)).unwrap().home = match shared {
-            "a slot" => Home::with_pages(other.slot(), own.pages().to_vec().into()),
-            _ => Home::with_pages(own.slot(), vec![own.page(0), other.page(1)].into()),
+            "a slot" => Home { slot: other.slot, ..own },
+            _ => Home { slot: own.slot, pages: vec![own.page(0), other.page(1)].into() },
         };
         // This replaces the first page only, and commits the rest of the entry as it is.
         rig.write(1, 1..2);

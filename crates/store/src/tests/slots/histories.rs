@@ -1,44 +1,38 @@
-//! Random histories against the model: with crashes, on a disk that fills up, and across a conversion.
+//! Random histories against the model: with crashes, on a disk that fills up, and on one that cannot punch holes.
 
 use super::assert_no_leaks;
 use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::tests::crash::{SEEDS_FOR_A_BUG, seeds};
-use crate::tests::model::{World, on_files};
+use crate::tests::model::World;
 use crate::{Disk, Geometry, Mutant, StoreConfig};
 
 const CAPACITY_BYTES: u64 = 64 << 20;
 
-#[derive(Clone, Copy)]
-enum Start {
-    WithSlots,
-    WithFiles,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holes {
+    Punched,
+    Refused,
 }
 
-fn world(seed: u64, start: Start) -> World {
+fn world(seed: u64, holes: Holes) -> World {
     let (disk, small) = (SimDisk::new(CAPACITY_BYTES), StoreConfig::small());
     disk.keep_open_files();
     let geometry = Geometry { least_pages_per_chunk: 1 << (seed % 3), ..small.geometry };
     let device_speed = if seed % 7 == 6 { crate::DeviceSpeed::Slow } else { small.device_speed };
     let config =
         StoreConfig { geometry, device_speed, swept_chunks: 2, checked_chunks: 4 * (seed % 5) as usize, ..small };
-    let mut world = match start {
-        Start::WithSlots => {
-            disk.keep_names_in_no_order();
-            World::on(disk, config, seed)
-        }
-        Start::WithFiles => on_files(|| World::on(disk, config, seed)),
-    };
-    world.converts_after.get_or_insert(seed % 120);
-    world.streams = seed.is_multiple_of(2);
-    if world.streams {
-        world.store().allow_direct_writes().unwrap();
+    disk.keep_names_in_no_order();
+    if holes == Holes::Refused {
+        disk.refuse_punches();
     }
+    let mut world = World::on(disk, config, seed);
+    world.streams = seed.is_multiple_of(2);
     world
 }
 
-fn run(seed: u64, start: Start, fills_up: bool) {
-    let (mut world, mut random) = (world(seed, start), Random::new(!seed));
+fn run(seed: u64, holes: Holes, fills_up: bool) {
+    let (mut world, mut random) = (world(seed, holes), Random::new(!seed));
     world.may_be_full = fills_up;
     for round in 0..5 {
         if round > 0 {
@@ -72,30 +66,24 @@ fn run(seed: u64, start: Start, fills_up: bool) {
     world.disk.set_capacity(CAPACITY_BYTES);
     world.sync_whole().and_then(|()| world.make_room()).unwrap();
     world.store().refresh_space().unwrap();
-    world.store().convert_now().unwrap();
-    assert_eq!((world.store().conversion(), world.verify()), (None, Ok(())), "seed {seed}");
+    world.store().checkpoint_now().unwrap();
+    assert_eq!(world.verify(), Ok(()), "seed {seed}");
     assert_no_leaks(world.store());
-    let old = ["chunks/", "incoming/", "inventory"];
-    assert_eq!(
-        world.disk.files().into_iter().find(|path| old.iter().any(|name| path.starts_with(name))),
-        None,
-        "seed {seed}"
-    );
 }
 
 #[test]
 fn after_any_crash_a_disk_with_slots_is_in_a_state_that_may_have_survived() {
-    (0..seeds()).for_each(|seed| run(seed, Start::WithSlots, false));
+    (0..seeds()).for_each(|seed| run(seed, Holes::Punched, false));
 }
 
 #[test]
 fn the_same_holds_while_the_disk_fills_up() {
-    (0..seeds()).for_each(|seed| run(seed, Start::WithSlots, true));
+    (0..seeds()).for_each(|seed| run(seed, Holes::Punched, true));
 }
 
 #[test]
-fn a_conversion_loses_nothing_to_crashes_or_a_full_disk() {
-    (0..2 * seeds()).for_each(|seed| run(seed, Start::WithFiles, seed >= seeds()));
+fn the_same_holds_where_holes_cannot_be_punched() {
+    (0..2 * seeds()).for_each(|seed| run(seed, Holes::Refused, seed >= seeds()));
 }
 
 mod second_tier {
@@ -104,7 +92,7 @@ mod second_tier {
     #[test]
     fn the_histories_catch_the_planted_bugs_of_slots() {
         use Mutant::*;
-        let with_slots = [
+        let mutants = [
             ReusePageEarly,
             ReuseSlotEarly,
             FreeOldEntriesOfRemoved,
@@ -120,10 +108,10 @@ mod second_tier {
             TrimRewritten,
             SkipDataFileName,
         ];
-        let converting = [ConvertWithIncomingFiles, RemoveUnmovedChunks].map(|mutant| (mutant, Start::WithFiles));
-        for (mutant, start) in with_slots.map(|mutant| (mutant, Start::WithSlots)).into_iter().chain(converting) {
+        for mutant in mutants {
             plant(Some(mutant));
-            let fails = |seed| std::panic::catch_unwind(|| run(seed, start, mutant == AdoptWhileUnapplied)).is_err();
+            let fails =
+                |seed| std::panic::catch_unwind(|| run(seed, Holes::Punched, mutant == AdoptWhileUnapplied)).is_err();
             assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?} is not caught");
         }
     }

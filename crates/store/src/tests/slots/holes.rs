@@ -21,15 +21,3 @@ fn the_index_tells_which_chunks_have_only_holes() {
         assert_eq!(known(&rig), [false; 2]);
     });
 }
-
-#[test]
-fn a_disk_that_an_earlier_release_may_open_gets_no_mark() {
-    catches(&[Mutant::MarkHolesEarly], || {
-        let mut rig = Rig::with_files(0);
-        rig.store.convert_now().unwrap();
-        let cover = Effect::Cover { chunk: chunk(1, 0), range: WHOLE, generation: TruncateGeneration(0) };
-        rig.commit(entry(rig.store.log_end(pg(0)).unwrap(), 1, cover, Vec::new()));
-        rig.store.checkpoint_now().unwrap();
-        assert!(!rig.store.has_only_holes(pg(0), chunk(1, 0)));
-    });
-}

@@ -7,7 +7,7 @@ use weft_types::ChunkId;
 /// With nothing in any cache, and room for two pages.
 fn cold(mut rig: Rig) -> Rig {
     rig.disk.power_cycle(PowerLoss::KeepAll);
-    let config = StoreConfig { owner_never_waits: true, open_chunks: 1, closed_trailer_bytes: 0, ..Rig::config() };
+    let config = StoreConfig { owner_never_waits: true, open_chunks: 1, hash_cache_bytes: 0, ..Rig::config() };
     rig.store = Store::open(rig.disk.clone(), expected(), config).unwrap().0;
     rig.disk.set_cold(true);
     rig
@@ -20,18 +20,17 @@ fn run_loads(store: &mut Store<SimDisk>) -> usize {
 
 #[test]
 fn hashes_are_loaded_once_and_stay_for_a_turn_however_small_the_cache_is() {
-    for Rig { mut store, .. } in [Rig::with_slots(8), Rig::with_files(8)].map(cold) {
-        let (chunks, _rule): (Vec<ChunkId>, _) =
-            ((0..8).map(|index| chunk(1, index)).collect(), ReadRule::no_blocking_reads());
-        assert!((0..3).all(|_| !store.has_hashes(pg(0), &chunks)));
-        assert_eq!(run_loads(&mut store), 1);
-        assert!(store.has_hashes(pg(0), &chunks));
-        chunks.iter().for_each(|chunk| assert_eq!(store.absent_blocks(pg(0), *chunk, WHOLE).unwrap(), 2));
-        store.release_loaded();
-        assert!(!store.has_hashes(pg(0), &chunks));
-        (0..2).for_each(|_| store.drop_unwanted_loads());
-        assert_eq!(run_loads(&mut store), 0, "nobody has asked again");
-    }
+    let Rig { mut store, .. } = cold(Rig::with_slots(8));
+    let (chunks, _rule): (Vec<ChunkId>, _) =
+        ((0..8).map(|index| chunk(1, index)).collect(), ReadRule::no_blocking_reads());
+    assert!((0..3).all(|_| !store.has_hashes(pg(0), &chunks)));
+    assert_eq!(run_loads(&mut store), 1);
+    assert!(store.has_hashes(pg(0), &chunks));
+    chunks.iter().for_each(|chunk| assert_eq!(store.absent_blocks(pg(0), *chunk, WHOLE).unwrap(), 2));
+    store.release_loaded();
+    assert!(!store.has_hashes(pg(0), &chunks));
+    (0..2).for_each(|_| store.drop_unwanted_loads());
+    assert_eq!(run_loads(&mut store), 0, "nobody has asked again");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Disk format 5, and a small store that its tests share.
 
-mod conversion;
 mod costs;
 mod cuts;
 mod damage;
@@ -13,7 +12,7 @@ mod removals;
 mod repairs;
 mod space;
 
-use super::model::{BLOCKS, block_bytes, chunk, entry, expected, fresh, on_files, pg, write};
+use super::model::{BLOCKS, block_bytes, chunk, entry, expected, fresh, pg, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -26,7 +25,7 @@ use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, Effect, Entry, TruncateGene
 const WHOLE: BlockRange = BlockRange { first: BlockIndex(0), count: BLOCKS };
 
 /// The test passes, and fails with each of these bugs.
-fn catches(mutants: &[Mutant], test: impl Fn() + UnwindSafe + Copy) {
+pub(crate) fn catches(mutants: &[Mutant], test: impl Fn() + UnwindSafe + Copy) {
     test();
     for mutant in mutants {
         plant(Some(*mutant));
@@ -67,10 +66,6 @@ impl Rig {
         rig
     }
 
-    fn with_files(chunks: u32) -> Self {
-        on_files(|| Self::with_slots(chunks))
-    }
-
     fn commit(&mut self, entry: Entry) {
         let position = entry.header.position;
         self.store.append(pg(0), &[entry]).unwrap();
@@ -108,9 +103,13 @@ impl Rig {
     }
 
     fn restart(&mut self, loss: PowerLoss) -> RecoveryReport {
+        self.restart_with(loss, &Self::config())
+    }
+
+    fn restart_with(&mut self, loss: PowerLoss, config: &StoreConfig) -> RecoveryReport {
         self.disk.power_cycle(loss);
         let report;
-        (self.store, report) = Store::open(self.disk.clone(), expected(), Self::config()).unwrap();
+        (self.store, report) = Store::open(self.disk.clone(), expected(), config.clone()).unwrap();
         report
     }
 
@@ -141,7 +140,7 @@ impl Rig {
 
     fn scrub(&mut self) {
         for chunk in self.store.chunks(pg(0)).unwrap() {
-            self.store.note_scrubbed(pg(0), chunk);
+            self.store.note_scrubbed();
             self.store.prepare_read(pg(0), chunk, WHOLE).unwrap().run_from_device().unwrap();
         }
         self.store.trim_now(TrimWork::Sweep).unwrap();
@@ -167,5 +166,5 @@ fn allocated_blocks(disk: &SimDisk, prefix: &str) -> usize {
 }
 
 fn assert_no_leaks(store: &Store<SimDisk>) {
-    store.slots().unwrap().assert_no_leaks(&store.groups().catalog());
+    store.slots().assert_no_leaks(&store.groups().catalog());
 }

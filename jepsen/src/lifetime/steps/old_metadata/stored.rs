@@ -13,7 +13,7 @@ pub struct Stored {
     pg: Group,
     pub chunk: Chunk,
     location: Location,
-    trailer: Option<Trailer>,
+    entry: Option<Entry>,
 }
 
 #[derive(Deserialize)]
@@ -40,7 +40,7 @@ struct Place {
 }
 
 #[derive(Deserialize)]
-struct Trailer {
+struct Entry {
     present_blocks: u32,
     bad_blocks: Vec<u16>,
 }
@@ -66,11 +66,11 @@ impl Stored {
     }
 
     pub fn blocks(&self) -> u32 {
-        self.trailer.as_ref().map_or(0, |trailer| trailer.present_blocks)
+        self.entry.as_ref().map_or(0, |entry| entry.present_blocks)
     }
 
     pub fn is_whole(&self) -> bool {
-        self.trailer.as_ref().is_some_and(|trailer| trailer.bad_blocks.is_empty())
+        self.entry.as_ref().is_some_and(|entry| entry.bad_blocks.is_empty())
     }
 
     fn data_file(&self, node: &Node) -> Outcome<File> {

@@ -41,7 +41,9 @@ async fn chunks<N: Access>(node: &N, state: &Shared, key: GroupKey) -> Option<()
             let blocks = machines.groups.groups.get(&key).filter(|_| machines.run.is_running())?.chunk_size.blocks();
             let store = machines.disks.store(key).ok()?;
             let listed = store.chunks_from(key.pg, from, 2).ok()?;
-            listed.first().into_iter().for_each(|(chunk, _)| store.note_scrubbed(key.pg, *chunk));
+            if !listed.is_empty() {
+                store.note_scrubbed();
+            }
             Some((blocks, listed))
         })?;
         let (repaired, unrepairable) = match listed.first() {

@@ -1,6 +1,6 @@
 //! Simulated disks in the earlier formats, as random histories and their crashes left them, each with what the old code read from it.
 //!
-//! The code that wrote them is gone, so `corpus/old-disks.zst` cannot be made again.
+//! The code that wrote them is gone, so `corpus/old-disks.zst` cannot be made again. Each name says what is special about its disk.
 
 use crate::Store;
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -8,6 +8,7 @@ use crate::fault::SimDisk;
 use crate::tests::model::{BLOCKS, chunk};
 use serde::{Deserialize, Serialize};
 use std::fmt::Debug;
+use std::sync::LazyLock;
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange};
 
 #[derive(Serialize, Deserialize)]
@@ -19,7 +20,7 @@ pub struct Sample {
     pub blocks: Vec<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub struct SampleFile {
     pub path: String,
     pub length_bytes: u64,
@@ -27,7 +28,23 @@ pub struct SampleFile {
     pub pages: Vec<(u64, Vec<u8>)>,
 }
 
+static SAMPLES: LazyLock<Vec<Sample>> = LazyLock::new(|| {
+    let packed = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/old-disks.zst")).unwrap();
+    let mut bytes = zstd::decode_all(&packed[..]).unwrap();
+    // Each byte is stored XOR the 16th before it, which makes all blocks of the tests look alike.
+    (16..bytes.len()).for_each(|at| bytes[at] ^= bytes[at - 16]);
+    postcard::from_bytes(&bytes).unwrap()
+});
+
 impl Sample {
+    pub fn all() -> &'static [Self] {
+        &SAMPLES
+    }
+
+    pub fn named(name: &str) -> &'static Self {
+        Self::all().iter().find(|sample| sample.name == name).unwrap()
+    }
+
     pub fn disk(&self) -> SimDisk {
         let disk = SimDisk::new(64 << 20);
         disk.keep_open_files();

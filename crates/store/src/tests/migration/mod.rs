@@ -1,4 +1,0 @@
-//! Disks of the earlier formats.
-
-mod recording;
-mod samples;
