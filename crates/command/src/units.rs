@@ -21,29 +21,14 @@ pub fn bytes(count: u64) -> String {
 /// # Errors
 /// One sentence that says what is accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || {
+    let span = text.trim().parse::<jiff::Span>();
+    let length = span.and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    // Settings are stored in seconds.
+    let length = length.ok().filter(|length| length.is_positive() && length.subsec_nanos() == 0);
+    length.map(jiff::SignedDuration::unsigned_abs).ok_or_else(|| {
         let text = text.escape_debug();
         format!("`{text}` is not a duration: write whole numbers with s, m, h, d or w, for example 2h or 1h30m")
-    };
-    let (mut rest, mut seconds) = (text.trim(), 0_u64);
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
-        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-        let scale = match unit.trim().to_ascii_lowercase().as_str() {
-            // systemd reads it as months.
-            _ if unit.trim() == "M" => return Err(wrong()),
-            "s" | "sec" | "secs" | "second" | "seconds" => 1,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60,
-            "h" | "hr" | "hour" | "hours" => 3600,
-            "d" | "day" | "days" => 86_400,
-            "w" | "week" | "weeks" => 7 * 86_400,
-            _ => return Err(wrong()),
-        };
-        let part = number.parse::<u64>().ok().and_then(|count| count.checked_mul(scale));
-        seconds = part.and_then(|part| seconds.checked_add(part)).ok_or_else(wrong)?;
-        rest = tail;
-    }
-    if seconds == 0 { Err(wrong()) } else { Ok(Duration::from_secs(seconds)) }
+    })
 }
 
 /// `3725` seconds become `1h 2m`.
@@ -94,10 +79,15 @@ mod tests {
     #[test]
     fn a_duration_needs_a_unit_and_is_not_zero() {
         assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for text in ["90m", "90 min", "1h30m", " 1 hour 30 minutes ", "1H 1800s"] {
+        for text in ["2w", "14d", "14 days", "1 week 7d", "336h", "1209600s"] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(14 * 86_400)), "{text}");
+        }
+        for text in ["90m", "90 min", "1h30m", " 1 hour 30 minutes ", "1h 1800s", "1.5h"] {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(5400)), "{text}");
         }
-        for wrong in ["", "2", "0s", "h", "1h30", "1.5h", "1M", "500ms", "-1s", "99999999999999999w"] {
+        for wrong in
+            ["", "2", "0s", "h", "1h30", "1:30", "1.5s", "1M", "1mo", "1h ago", "500ms", "-1s", "99999999999999999w"]
+        {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
         assert_eq!(seconds(3725), "1h 2m");
