@@ -135,14 +135,11 @@ fn main() -> ExitCode {
     version::register();
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
     let (mut cluster, audience) = (None, Audience::of(words.iter().any(|word| word == "--json")));
-    let outcome = pasted::Line::read(&CommandLine::command(), words).and_then(|pasted| {
-        let (line, command) = parse(&pasted.words, audience)?;
+    let outcome = parse(&words, audience).and_then(|(line, command)| {
         cluster.clone_from(&line.cluster);
         let context = Context { cluster: line.cluster.as_deref(), audience: Audience::of(line.json), command };
         let outcome = log_to_standard_error(&line.command).and_then(|()| run(context, &line));
-        outcome
-            .inspect_err(|failure| consent::record_failure(context, failure))
-            .map_err(|failure| pasted.explain(failure))
+        outcome.inspect_err(|failure| consent::record_failure(context, failure))
     });
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
     let sentence = rights::advised(&failure.to_string(), cluster.as_deref());
@@ -162,7 +159,10 @@ fn parse(words: &[std::ffi::OsString], audience: Audience) -> Outcome<(CommandLi
         }
         _ => error.exit(),
     };
-    let matches = CommandLine::command().try_get_matches_from(words).map_err(refuse)?;
+    pasted::check_words(words)?;
+    let mut root = CommandLine::command();
+    let matches = root.try_get_matches_from_mut(words).map_err(refuse)?;
+    pasted::check_values("", &root, &matches, words)?;
     let command = rules::Declared::of(&matches).ok_or_else(|| Failure::failed("this command has declared no rules"))?;
     Ok((CommandLine::from_arg_matches(&matches).map_err(refuse)?, command))
 }

@@ -17,4 +17,4 @@ pub mod units;
 pub use failure::{Failure, Outcome, While};
 pub use names::check_name;
 pub use shell::shell_word;
-pub use weft_local::{address, text, word};
+pub use weft_local::{address, text};

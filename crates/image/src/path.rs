@@ -28,6 +28,9 @@ impl ImagePath {
         };
         let names: Vec<&OsStr> = text.as_bytes().split(|byte| *byte == b'/').map(OsStr::from_bytes).collect();
         let [volume, directories @ .., name] = &names[..] else { return Err(wrong("it has no `/`")) };
+        if volume.is_empty() || *volume == "." {
+            return Err(wrong("it is a path of this host, so begin with the name of the volume"));
+        }
         let volume = volume.to_string_lossy().into_owned();
         check_name("volume", &volume)?;
         for name in &names[1..] {

@@ -8,4 +8,3 @@ pub mod files;
 pub mod mount_table;
 pub mod size;
 pub mod text;
-pub mod word;

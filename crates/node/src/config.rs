@@ -3,8 +3,6 @@
 //! Guarantees: an unknown key or a value out of bounds is refused with one sentence that names file and key, before
 //! anything is opened or changed. A missing file means the defaults.
 
-mod advice;
-
 use crate::memory::{DEFAULT_MEMORY_MIB, LEAST_MEMORY_MIB, MOST_MEMORY_MIB};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -144,7 +142,7 @@ impl NodeConfig {
     /// # Errors
     /// One sentence that names the key.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let config: Self = toml::from_str(text).map_err(|e| advice::explain(text, &e))?;
+        let config: Self = toml::from_str(text).map_err(|e| in_one_line(text, &e))?;
         config.check()?;
         Ok(config)
     }
@@ -253,6 +251,15 @@ impl NodeConfig {
     }
 }
 
+/// The parser's message, with the line that names the key.
+fn in_one_line(text: &str, error: &toml::de::Error) -> String {
+    let message = error.message().trim().replace(char::is_control, " ");
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
+    let index = before.matches('\n').count();
+    let line = text.lines().nth(index).unwrap_or_default().trim().replace(char::is_control, " ");
+    format!("line {}, `{line}`: {message}", index + 1)
+}
+
 /// The default is not written down: the release before refuses so large a value, and may be put back.
 const fn is_default_packet(bytes: &u16) -> bool {
     *bytes == DEFAULT_MTU
@@ -281,6 +288,21 @@ mod tests {
     fn an_unknown_key_is_refused_by_name_and_line() {
         let why = NodeConfig::parse("listen = \"127.1.0.1\"\njurnal_mib = 64\n").unwrap_err();
         assert!(why.contains("line 2") && why.contains("jurnal_mib"), "{why}");
+    }
+
+    #[test]
+    fn a_line_that_is_not_valid_is_quoted_with_its_number() {
+        for typed in [
+            "journal_mib = 1G",
+            "journal_mib = \"1 GiB\"",
+            "memory_mib: 512",
+            "name = “box1”",
+            "disks = \"/a\"",
+            "[node]",
+        ] {
+            let why = NodeConfig::parse(&format!("# box\r\n{typed}\r\n")).unwrap_err();
+            assert!(why.starts_with(&format!("line 2, `{typed}`: ")) && !why.contains(char::is_control), "{why}");
+        }
     }
 
     #[test]

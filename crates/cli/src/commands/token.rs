@@ -1,6 +1,6 @@
 //! `weft token`: one-time permissions to join the cluster.
 
-use super::{Context, identity, secret};
+use super::{Context, identity};
 use crate::output::Listing;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -94,7 +94,8 @@ pub fn run(context: Context<'_>, command: &TokenCommand) -> Outcome {
         }
         TokenCommand::List => list(context),
         TokenCommand::Revoke { id } => {
-            let id = &secret::find(id.as_bytes()).map_or_else(|| id.trim().to_owned(), |token| token.id.to_string());
+            let id =
+                &id.parse().map_or_else(|_| id.clone(), |token: weft_transport::token::Token| token.id.to_string());
             let admin = context.connect()?;
             match admin.ask(AdminRequest::RevokeToken { id: id.clone() }, &format!("revoke token `{id}`"))? {
                 AdminReply::Done => context.audience.show(id, |id| format!("token {id} is revoked")),

@@ -139,6 +139,8 @@ fn a_small_disk_on_an_ipv6_network_fills_up_restarts_and_is_written_again() {
 
     let token = run(&mut site.weft("token create --role client --name hv1"));
     fs::write(site.files.join("token"), format!("\u{feff}{}\r\n{}", &token[..60], &token[60..])).unwrap();
+    refused(&mut site.weft("client join @token --dir host"), &["copy it again, on one line", "did not use it up"]);
+    fs::write(site.files.join("token"), format!("\u{feff}{}\r\n", token.trim())).unwrap();
     refused(&mut site.weft("client join @token --dir host --bind localhost"), &["127.0.0.1 is an IPv4 address"]);
     refused(&mut site.weft("node join @token --dir other"), &["IPv6 addresses such as", "set `listen`"]);
     let _ = run(&mut site.weft("client join @token --dir host"));

@@ -198,8 +198,8 @@ fn weft_dev_and_nodes_refuse_directories_ports_and_configurations_that_cannot_be
     };
     refused(&mut node("jurnal_mib = 64\n"), &["node.toml", "line 1", "jurnal_mib"]);
     refused(&mut node("journal_mib = 1\n"), &["node.toml", "journal_mib = 1 is out of bounds; it may be 64 to 65536"]);
-    refused(&mut node("journal_mib = \"much\"\n"), &["node.toml", "line 1", "`journal_mib = 512`"]);
-    refused(&mut node("journal_mib = 1G\n"), &["node.toml", "line 1", "write `journal_mib = 1024`"]);
+    refused(&mut node("journal_mib = \"much\"\n"), &["node.toml", "line 1, `journal_mib = \"much\"`", "expected u32"]);
+    refused(&mut node("journal_mib = 1G\n"), &["node.toml", "line 1, `journal_mib = 1G`"]);
     refused(&mut node("memory_mib = 64\n"), &["node.toml", "memory_mib = 64 is out of bounds; it may be 128 to 65536"]);
     refused(&mut node("listen = \"0.0.0.0\"\n"), &["0.0.0.0 is not an address that other nodes can reach"]);
     refused(&mut node("name = \"a/b\"\n"), &["\"a/b\" is no valid name"]);

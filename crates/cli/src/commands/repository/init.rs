@@ -55,8 +55,15 @@ pub struct PassphraseArguments {
 
 /// Also returns why no repository may be given this passphrase. Existing ones may have it.
 fn passphrase_in(file: &Path) -> Outcome<(String, Option<&'static str>)> {
-    let text = read_text(file)?;
-    let mut lines = text.lines();
+    let bytes = read_bytes(file)?;
+    // Releases up to 0.4.0 made repositories from files in UTF-16 without a byte order mark, and from files with several marks.
+    let mark: &[u8] = match bytes[..] {
+        [1..=0x7f, 0, ..] => b"\xff\xfe",
+        [0, 1..=0x7f, ..] => b"\xfe\xff",
+        _ => b"",
+    };
+    let text = decode(file, &[mark, &bytes].concat())?;
+    let mut lines = text.trim_start_matches('\u{feff}').lines();
     let passphrase = lines.next().unwrap_or_default().to_owned();
     if passphrase.trim().is_empty() {
         return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
@@ -69,7 +76,7 @@ fn passphrase_in(file: &Path) -> Outcome<(String, Option<&'static str>)> {
         (passphrase.trim() != passphrase)
             .then_some("the passphrase has blanks around it, which would count as part of it: remove them")
     };
-    if flaw.is_none() && weft_command::word::bare(&passphrase) != passphrase {
+    if flaw.is_none() && crate::pasted::is_quoted(&passphrase) {
         eprintln!("weft: warning: the passphrase has quotes around it, which count as part of it");
     }
     if !passphrase.is_ascii() {
@@ -258,8 +265,11 @@ fn key_in(text: &str, name: &str) -> Option<String> {
     values.next().filter(|_| values.next().is_none())
 }
 
-/// Without the byte order mark and the line ends of Windows.
 fn read_text(path: &Path) -> Outcome<String> {
+    decode(path, &read_bytes(path)?)
+}
+
+fn read_bytes(path: &Path) -> Outcome<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
         std::io::stdin().take(MAX_FILE_BYTES).read_to_end(&mut bytes)
@@ -267,7 +277,12 @@ fn read_text(path: &Path) -> Outcome<String> {
         std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
     };
     read.map_err(|error| Failure::input(format!("could not read {}: {error}", path.display())))?;
-    let text = weft_command::text::decode(&bytes).ok().filter(|_| (bytes.len() as u64) < MAX_FILE_BYTES);
+    Ok(bytes)
+}
+
+/// Without the byte order mark and the line ends of Windows.
+fn decode(path: &Path, bytes: &[u8]) -> Outcome<String> {
+    let text = weft_command::text::decode(bytes).ok().filter(|_| (bytes.len() as u64) < MAX_FILE_BYTES);
     let text = text
         .ok_or_else(|| Failure::input(format!("{} is no small text file in UTF-8: save it as one", path.display())))?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
@@ -276,6 +291,19 @@ fn read_text(path: &Path) -> Outcome<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_passphrase_file_that_a_release_accepted_gives_the_same_passphrase() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for marks in 0..3 {
+            let text = format!("{} \"sesame\" \r\nsecond line", "\u{feff}".repeat(marks));
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+            for saved in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                std::fs::write(file.path(), &saved).unwrap();
+                assert_eq!(passphrase_in(file.path()).unwrap().0, " \"sesame\" ", "{saved:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_key_is_found_in_each_usual_kind_of_file_unless_there_are_two() {
