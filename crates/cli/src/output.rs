@@ -1,6 +1,6 @@
 //! How results are shown: a table or pairs for people, one JSON document for programs. Must not know any command.
 
-mod json;
+mod ids;
 mod narrow;
 
 use comfy_table::{Attribute, Cell, CellAlignment, Table, presets};
@@ -45,8 +45,8 @@ impl Audience {
     pub fn show<T: Serialize>(self, value: &T, show: impl FnOnce(&T) -> String) -> Outcome {
         let text = match self {
             Self::Program => match CHANGED.get() {
-                Some(&changed) => json::to_string(&WithChange { value, changed }),
-                None => json::to_string(value),
+                Some(&changed) => ids::to_json(&WithChange { value, changed }),
+                None => ids::to_json(value),
             }
             .doing("write JSON")?,
             Self::Person => show(value),
@@ -74,7 +74,7 @@ impl Audience {
                 print(&show(&page))?;
                 continue;
             }
-            let array = json::to_string(&page).doing("write JSON")?;
+            let array = ids::to_json(&page).doing("write JSON")?;
             let items = array.trim_start_matches("[\n").trim_end_matches("\n]");
             let closing = if pages.peek().is_some() { "," } else { "\n]" };
             print(&format!("{}{items}{closing}", std::mem::take(&mut opening)))?;
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_program_gets_the_same_text_in_pages_as_at_once() {
         for pages in [vec![], vec![vec![]], vec![vec![[1]]], vec![vec![], vec![[1], [2]], vec![], vec![[3]], vec![]]] {
-            let (whole, mut lines) = (json::to_string(&pages.concat()).unwrap(), Vec::new());
+            let (whole, mut lines) = (ids::to_json(&pages.concat()).unwrap(), Vec::new());
             let print = |text: &str| {
                 lines.push(text.to_owned());
                 Ok(())

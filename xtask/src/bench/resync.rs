@@ -151,7 +151,7 @@ fn replacement(cluster: &DevCluster) -> Result<Command, String> {
     let disks: Value = serde_json::from_slice(&output.stdout).map_err(|e| format!("weft disk list: {e}"))?;
     let of_third =
         disks.as_array().into_iter().flatten().find(|disk| disk["node"] == "node-3" && disk["state"] == "active");
-    let old = of_third.and_then(|disk| disk["id_text"].as_str()).ok_or("node 3 has no disk")?;
+    let old = of_third.and_then(|disk| disk["id"].as_str()).ok_or("node 3 has no disk")?;
     let place = cluster.new_disks();
     std::fs::create_dir_all(&place).map_err(|e| format!("could not create {}: {e}", place.display()))?;
     Ok(cluster.weft(&["disk", "replace", old, "--yes", &format!("--with={}/after-{old}", place.display())]))

@@ -10,7 +10,7 @@ pub mod namespace;
 pub mod process;
 
 use super::lock;
-use super::report::{Check, Outcome, Tally, Violation, note};
+use super::report::{Check, Doing, Outcome, Tally, Violation, note};
 use filesystem::Format;
 use machine::Machine;
 use process::Answer;
@@ -59,7 +59,7 @@ pub struct Health {
 /// A row of `weft disk list --json`.
 #[derive(Debug, Deserialize)]
 pub struct Disk {
-    pub id: u128,
+    pub id: String,
     pub node: String,
     pub state: String,
 }
@@ -67,7 +67,7 @@ pub struct Disk {
 impl Disk {
     /// As the table shows it.
     pub fn short_id(&self) -> String {
-        format!("{:08x}", self.id >> 96)
+        self.id.chars().take(8).collect()
     }
 }
 
@@ -210,7 +210,12 @@ impl Cluster {
     }
 
     pub fn disks(&self) -> Outcome<Vec<Disk>> {
-        self.query(&["disk", "list"])
+        let mut rows: Vec<serde_json::Value> = self.query(&["disk", "list"])?;
+        // Release 0.4.0 prints `id` as a number.
+        for row in rows.iter_mut().filter(|row| row["id"].is_number()) {
+            row["id"] = row["id_text"].take();
+        }
+        serde_json::from_value(rows.into()).doing("read the list of disks")
     }
 
     pub fn token(&self, role: &str, name: &str) -> Outcome<String> {

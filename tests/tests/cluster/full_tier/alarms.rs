@@ -56,7 +56,7 @@ fn replace_disk(cluster: &Cluster, with: &Path) {
     let disk = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
     eprint!(
         "{}",
-        run(cluster.weft(&["disk", "replace", disk["id_text"].as_str().unwrap(), "--yes"]).arg("--with").arg(with))
+        run(cluster.weft(&["disk", "replace", disk["id"].as_str().unwrap(), "--yes"]).arg("--with").arg(with))
     );
 }
 

@@ -44,7 +44,7 @@ fn replicas(cluster: &Cluster, node: &str) -> u64 {
 fn disk_of(cluster: &Cluster, node: &str) -> String {
     let disks = cluster.json(&["disk", "list"]);
     let found = disks.as_array().into_iter().flatten().find(|disk| disk["node"] == node);
-    found.and_then(|disk| disk["id_text"].as_str()).expect("a disk of the node").to_owned()
+    found.and_then(|disk| disk["id"].as_str()).expect("a disk of the node").to_owned()
 }
 
 /// The extra box, which has a part of the data in the end.

@@ -72,7 +72,7 @@ fn two_data_threads_serve_through_a_failover_a_new_disk_and_a_firewall() {
         cluster.ok(&[
             "disk",
             "replace",
-            second.unwrap()["id_text"].as_str().unwrap(),
+            second.unwrap()["id"].as_str().unwrap(),
             "--yes",
             "--with",
             new.to_str().unwrap()

@@ -238,7 +238,7 @@ impl Site {
         let sessions = weft.json("client list");
         let mount = sessions.as_array().unwrap().iter().find(|one| one["mount_point"] == shown(cluster.mount()));
         let words = vec![
-            ("DISK", weft.json("disk list")[0]["id_text"].as_str().unwrap().to_owned()),
+            ("DISK", weft.json("disk list")[0]["id"].as_str().unwrap().to_owned()),
             ("BACKUP", operator.json("list offsite")[0]["id"].as_str().unwrap().to_owned()),
             ("SESSION", mount.unwrap()["session"].to_string()),
             ("DATA", shown(cluster.data())),
@@ -279,7 +279,7 @@ impl Site {
             listed("volume list", &["record"]),
             listed("volume info small", &["quota"]),
             listed("volume rebalance --dry-run", &["automatic", "drained"]),
-            listed("disk list", &["id_text", "state", "class", "external_journal"]),
+            listed("disk list", &["id", "state", "class", "external_journal"]),
             listed("identity list", &["identity", "key"]),
             listed("snapshot list vms", &["name", "kept_for"]),
             listed("image list small", &["path", "size_bytes"]),

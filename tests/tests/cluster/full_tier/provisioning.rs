@@ -32,7 +32,7 @@ fn disks(weft: &Typist) -> Vec<Value> {
 /// What the kernel reports depends on the machine.
 fn label_all_as_ssd(weft: &Typist) {
     for disk in disks(weft) {
-        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id_text"].as_str().unwrap()));
+        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id"].as_str().unwrap()));
     }
 }
 

@@ -86,7 +86,7 @@ fn dry_runs(cluster: &Cluster, weft: &Typist) {
     let used = cluster.files().join("used");
     fs::create_dir(&used).unwrap();
     fs::write(used.join("letter"), "dear").unwrap();
-    let disk = weft.json("disk list")[0]["id_text"].as_str().unwrap().to_owned();
+    let disk = weft.json("disk list")[0]["id"].as_str().unwrap().to_owned();
     let identity = &weft.json("identity list")[0];
     let member = identity["identity"].as_str().unwrap();
     let no_key = identity["key"].as_str().unwrap().replace(|c: char| c.is_ascii_hexdigit(), "1");

@@ -92,7 +92,7 @@ fn a_majority_repairs_a_block_that_was_changed_with_its_hash_and_an_administrato
     assert!(chunks_of_node(&cluster, 1)[1].read(0, 1 << 22) == before, "a replica was changed without a majority");
     let disks = cluster.json(&["disk", "list"]);
     let right = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
-    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right["id_text"].as_str().unwrap()]));
+    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right["id"].as_str().unwrap()]));
     assert_whole(&cluster, &good);
 }
 
@@ -110,7 +110,7 @@ fn trust_overwrites_a_majority_only_when_the_administrator_insists() {
     });
     let disks = cluster.json(&["disk", "list"]);
     let right = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
-    let right = right["id_text"].as_str().unwrap();
+    let right = right["id"].as_str().unwrap();
     let saved = |node| files_below(&disk(&cluster, node).join("outvoted")).len();
 
     let refused = output(&mut cluster.weft(&["volume", "scrub", "vms", "--wait", "--trust", right]));

@@ -52,7 +52,7 @@ fn a_volume_below_its_minimum_holds_up_no_other() {
     let disk = |node: u64| at(&format!("hdd-{node}"));
     wait_until("the feature level", HEAL_PATIENCE, || weft.succeeds("volume set vms --quota none"));
     for disk in weft.json("disk list").as_array().unwrap() {
-        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id_text"].as_str().unwrap()));
+        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id"].as_str().unwrap()));
     }
     for node in 1..=3 {
         weft.ok(&format!("disk add node-{node} {} --class hdd", disk(node).display()));

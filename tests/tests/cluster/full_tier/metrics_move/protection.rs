@@ -70,7 +70,7 @@ fn disks(cluster: &Cluster, weft: &Typist, watch: &mut Watch) {
     let files = cluster.files().display();
     shell(&format!("cd {files}; mkfs.ext4 -q -b 4096 -m 0 small.img 1G; mkdir small; mount -o loop small.img small"));
     for disk in weft.json("disk list").as_array().unwrap() {
-        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id_text"].as_str().unwrap()));
+        weft.ok(&format!("disk set {} --class ssd --no-wait", disk["id"].as_str().unwrap()));
     }
     weft.ok("volume set vms --class ssd");
     weft.ok(&format!("disk add node-3 {files}/small/disk --class hdd"));
