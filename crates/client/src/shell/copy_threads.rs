@@ -3,11 +3,10 @@
 //! They share one queue, have no sockets, and end when they are idle. Guarantees: a local disk that hangs cannot hold all of them; the
 //! core's account bounds what is queued. Must not know: what the work is.
 
+use super::pool::{Pool, Queue, Taken, Work};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_transport::lane::BULK_BYTES;
 
@@ -15,9 +14,6 @@ use weft_transport::lane::BULK_BYTES;
 const SMALL_FROM_DEPTH: usize = 8;
 /// A batch ends here, so that one turn's work spreads over several threads.
 const BATCH_BYTES: usize = 128 << 10;
-const IDLE_AFTER: Duration = Duration::from_secs(10);
-
-type Work = Box<dyn FnOnce() + Send>;
 
 /// Which work goes first.
 #[derive(Clone, Copy)]
@@ -28,57 +24,29 @@ pub enum Rank {
     PageCache,
 }
 
-#[derive(Default)]
-struct Queue {
+struct Ranked {
     ranks: [VecDeque<Work>; 2],
-    threads: usize,
-    idle_threads: usize,
     /// For [`Rank::PageCache`]: one fewer than there may be threads, less those that are at such work.
     free_readers: usize,
 }
 
-impl Queue {
-    /// The work that a thread could begin now.
+impl Queue for Ranked {
     fn ready(&self) -> usize {
         self.ranks[Rank::Memory as usize].len() + self.ranks[Rank::PageCache as usize].len().min(self.free_readers)
     }
-}
 
-struct Shared {
-    queue: Mutex<Queue>,
-    filled: Condvar,
-}
-
-impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn serve(&self) {
-        let mut queue = self.queue();
-        loop {
-            queue.idle_threads += 1;
-            let waited = self.filled.wait_timeout_while(queue, IDLE_AFTER, |queue| queue.ready() == 0);
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
-            queue.idle_threads -= 1;
-            let reads = queue.ranks[Rank::Memory as usize].is_empty() && queue.free_readers > 0;
-            let Some(work) = queue.ranks[if reads { Rank::PageCache } else { Rank::Memory } as usize].pop_front()
-            else {
-                queue.threads -= 1;
-                return;
-            };
-            queue.free_readers -= usize::from(reads);
-            drop(queue);
-            work();
-            queue = self.queue();
-            queue.free_readers += usize::from(reads);
+    fn take(&mut self) -> Option<Taken<Self>> {
+        if let Some(work) = self.ranks[Rank::Memory as usize].pop_front() {
+            return Some((work, |_| {}));
         }
+        let work = self.ranks[Rank::PageCache as usize].pop_front_if(|_| self.free_readers > 0)?;
+        self.free_readers -= 1;
+        Some((work, |queue| queue.free_readers += 1))
     }
 }
 
 pub struct CopyThreads {
-    shared: Arc<Shared>,
-    most_threads: usize,
+    pool: Pool<Ranked>,
     /// Small requests that the threads have, or are about to get.
     small_away: Cell<usize>,
     /// Small reads that the kernel had waiting in the last batch of its requests.
@@ -90,9 +58,9 @@ impl CopyThreads {
     #[must_use]
     pub fn new(wanted: usize) -> Option<Rc<Self>> {
         let most_threads = wanted.max(2);
-        let queue = Mutex::new(Queue { free_readers: most_threads - 1, ..Queue::default() });
-        let shared = Arc::new(Shared { queue, filled: Condvar::new() });
-        (wanted > 0).then(|| Rc::new(Self { shared, most_threads, small_away: Cell::new(0), backlog: Cell::new(0) }))
+        let pool =
+            Pool::new("weft-copy", most_threads, Ranked { ranks: Default::default(), free_readers: most_threads - 1 });
+        (wanted > 0).then(|| Rc::new(Self { pool, small_away: Cell::new(0), backlog: Cell::new(0) }))
     }
 
     /// A read from the page cache ends before the next one begins, so only the caller sees how deep a guest's queue is.
@@ -113,29 +81,11 @@ impl CopyThreads {
         F: FnOnce() -> T + Send + 'static,
     {
         let (done, result) = oneshot::channel();
-        if let Err(work) = self.add(rank, Box::new(move || drop(done.send(work())))) {
-            work();
+        let work = Box::new(move || drop(done.send(work())));
+        if !self.pool.add(|queue| queue.ranks[rank as usize].push_back(work)) {
+            self.pool.drain();
         }
         async { result.await.ok() }
-    }
-
-    fn add(&self, rank: Rank, work: Work) -> Result<(), Work> {
-        let mut queue = self.shared.queue();
-        if queue.ready() >= queue.idle_threads && queue.threads < self.most_threads {
-            let shared = Arc::clone(&self.shared);
-            let serve = move || shared.serve();
-            queue.threads += usize::from(std::thread::Builder::new().name("weft-copy".into()).spawn(serve).is_ok());
-        }
-        if queue.threads == 0 {
-            return Err(work);
-        }
-        queue.ranks[rank as usize].push_back(work);
-        let is_anyone_idle = queue.idle_threads > 0;
-        drop(queue);
-        if is_anyone_idle {
-            self.shared.filled.notify_one();
-        }
-        Ok(())
     }
 }
 
@@ -154,7 +104,7 @@ impl<T> Default for Batches<T> {
     }
 }
 
-/// It takes further items until it runs.
+/// Work for one copy thread. Items can join until it starts.
 #[must_use]
 pub struct Batch<T>(Rc<RefCell<Gathered<T>>>, Rc<CopyThreads>);
 
@@ -192,12 +142,13 @@ impl<T: Send + 'static> Batch<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn a_turn_is_one_batch_up_to_its_size_and_each_item_is_done_once_on_another_thread() {
         let test = async {
             let (threads, batches) = (CopyThreads::new(2).unwrap(), Batches::default());
-            assert!(!threads.takes(4096) && threads.takes(BULK_BYTES) && threads.shared.queue().threads == 0);
+            assert!(!threads.takes(4096) && threads.takes(BULK_BYTES) && threads.pool.threads() == 0);
             let begun: Vec<_> = (0..40).filter_map(|number| batches.add(&threads, number, 4096)).collect();
             assert!(begun.len() == 2 && threads.takes(4096));
             let mut done = Vec::new();

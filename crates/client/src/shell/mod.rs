@@ -10,6 +10,7 @@ mod full_disks;
 pub mod io_threads;
 mod local;
 pub mod network;
+mod pool;
 pub mod quic;
 pub mod session;
 mod shards;

@@ -5,13 +5,12 @@
 
 use super::chunk_file::ChunkFile;
 use crate::core::{Event, LocalRead};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use crate::shell::pool::{Pool, Queue, Taken};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
 
 const MOST_THREADS: usize = 4;
-const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 struct Job {
     read: LocalRead,
@@ -37,63 +36,47 @@ impl Job {
 }
 
 #[derive(Default)]
-struct Queue {
+struct Waiting {
     jobs: Vec<Job>,
     to_close: Vec<Arc<ChunkFile>>,
-    threads: usize,
-    idle_threads: usize,
 }
 
-impl Queue {
-    fn is_empty(&self) -> bool {
-        self.jobs.is_empty() && self.to_close.is_empty()
-    }
-}
-
-#[derive(Default)]
-struct Shared {
-    queue: Mutex<Queue>,
-    filled: Condvar,
-}
-
-impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn work(&self) {
-        loop {
-            let mut queue = self.queue();
-            queue.idle_threads += 1;
-            queue = self
-                .filled
-                .wait_timeout_while(queue, IDLE_AFTER, |queue| queue.is_empty())
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-            queue.idle_threads -= 1;
-            if queue.is_empty() {
-                queue.threads -= 1;
-                return;
-            }
-            let (jobs, to_close) = (std::mem::take(&mut queue.jobs), std::mem::take(&mut queue.to_close));
-            drop(queue);
-            if jobs.iter().map(|job| job.files.len()).sum::<usize>() > 1 {
-                jobs.iter().for_each(Job::prefetch);
-            }
-            jobs.into_iter().for_each(Job::run);
-            drop(to_close);
+impl Waiting {
+    fn run(self) {
+        if self.jobs.iter().map(|job| job.files.len()).sum::<usize>() > 1 {
+            self.jobs.iter().for_each(Job::prefetch);
         }
+        self.jobs.into_iter().for_each(Job::run);
+        drop(self.to_close);
     }
 }
 
-#[derive(Default)]
-pub struct Readers(Arc<Shared>);
+/// One thread takes all that waits.
+impl Queue for Waiting {
+    fn ready(&self) -> usize {
+        usize::from(!self.jobs.is_empty() || !self.to_close.is_empty())
+    }
+
+    fn take(&mut self) -> Option<Taken<Self>> {
+        let all = (self.ready() > 0).then(|| std::mem::take(self))?;
+        Some((Box::new(|| all.run()), |_| {}))
+    }
+}
+
+pub struct Readers(Pool<Waiting>);
+
+impl Default for Readers {
+    fn default() -> Self {
+        Self(Pool::new("weft-local", MOST_THREADS, Waiting::default()))
+    }
+}
 
 impl Readers {
     /// `None` after an error, and when the queue is full.
     pub async fn read(&self, read: LocalRead, files: Vec<Arc<ChunkFile>>) -> Option<Event> {
         let (done, ended) = oneshot::channel();
-        self.add(|queue| {
+        // Without a thread the read is late, and goes to the primary.
+        self.0.add(|queue| {
             if queue.jobs.len() < MAX_CLIENT_OPERATIONS_IN_FLIGHT {
                 queue.jobs.push(Job { read, files, done });
             }
@@ -102,25 +85,10 @@ impl Readers {
     }
 
     pub fn close(&self, file: Arc<ChunkFile>) {
-        self.add(|queue| queue.to_close.push(file));
+        self.0.add(|queue| queue.to_close.push(file));
     }
 
     pub fn unclosed(&self) -> usize {
-        self.0.queue().to_close.len()
-    }
-
-    fn add(&self, push: impl FnOnce(&mut Queue)) {
-        let mut queue = self.0.queue();
-        let was_empty = queue.is_empty();
-        push(&mut queue);
-        if queue.idle_threads == 0 && queue.threads < MOST_THREADS {
-            let shared = Arc::clone(&self.0);
-            let started = std::thread::Builder::new().name("weft-local".into()).spawn(move || shared.work());
-            // Without a thread the read is late, and goes to the primary.
-            queue.threads += usize::from(started.is_ok());
-        } else if queue.idle_threads > 0 && was_empty {
-            drop(queue);
-            self.0.filled.notify_one();
-        }
+        self.0.inspect(|queue| queue.to_close.len())
     }
 }
