@@ -101,8 +101,7 @@ impl Gateway {
             .arg("--sockets")
             .arg(cluster.files().join("sockets"));
         let log = cluster.files().join(format!("{name}.log"));
-        let process =
-            command.stderr(fs::File::options().create(true).append(true).open(&log).unwrap()).spawn().unwrap();
+        let process = command.stderr(crate::program::append_to(&log).unwrap()).spawn().unwrap();
         Self { name: name.to_owned(), process, log }
     }
 

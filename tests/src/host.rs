@@ -106,7 +106,7 @@ impl Host {
     fn serve(&mut self, cluster: &Cluster, words: &[&str], says_when_ready: &str) {
         let log = self.mount.with_extension("log");
         let ready = || std::fs::read_to_string(&log).unwrap_or_default().matches(says_when_ready).count();
-        let (before, file) = (ready(), std::fs::File::options().create(true).append(true).open(&log).unwrap());
+        let (before, file) = (ready(), crate::program::append_to(&log).unwrap());
         let mut command = cluster.weft(&["mount", "--foreground", "--bind", &self.address, "vms"]);
         self.pid = Pid::from_child(&command.arg(&self.mount).args(words).stderr(file).spawn().unwrap());
         wait_until("the mount", crate::cluster::HEAL_PATIENCE, || ready() > before);

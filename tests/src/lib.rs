@@ -16,6 +16,7 @@ pub mod host;
 pub mod isolation;
 pub mod libvirt;
 pub mod locker;
+pub mod loop_device;
 pub mod machines;
 pub mod metrics;
 pub mod nodes;

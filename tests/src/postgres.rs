@@ -6,7 +6,7 @@
 
 use crate::cluster::{is_dead, wait_until};
 use crate::program::run;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -63,7 +63,7 @@ impl Server {
     /// When it ends or takes too long.
     pub fn start(&mut self, settings: &[&str]) -> Duration {
         let began = Instant::now();
-        let log = OpenOptions::new().create(true).append(true).open(self.log()).unwrap();
+        let log = crate::program::append_to(&self.log()).unwrap();
         let mut command = self.program("postgres");
         command.arg("-D").arg(&self.data).arg("-k").arg(&self.beside);
         // What a commit promises, spelled out.
@@ -134,7 +134,7 @@ impl Server {
     /// When the file cannot be made.
     #[must_use]
     pub fn client_log(&self) -> File {
-        OpenOptions::new().create(true).append(true).open(self.beside.join("clients.log")).unwrap()
+        crate::program::append_to(&self.beside.join("clients.log")).unwrap()
     }
 
     /// Every process of the server works in its data directory.

@@ -1,8 +1,8 @@
 //! Power cuts of all nodes of a cluster, on a real file system that loses what was not synced.
 
 use crate::cluster::{Cluster, is_dead, wait_until};
+use crate::loop_device::{self, Format};
 use crate::program::run;
-use rustix::ioctl::{Setter, ioctl, opcode};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -11,10 +11,6 @@ use std::time::Duration;
 
 pub const NODES: u64 = 3;
 const FILESYSTEM_BYTES: u64 = 6 << 30;
-
-/// `FS_IOC_SHUTDOWN`, and to do it without writing the journal of the file system first.
-const SHUTDOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
-const WITHOUT_LOG: u32 = 2;
 
 /// One file system below the directories of all nodes, so that they lose power in the same instant.
 pub struct Boxes {
@@ -32,12 +28,9 @@ impl Boxes {
     #[must_use]
     pub fn take_in(cluster: &Cluster) -> Self {
         let (image, mounted) = (cluster.files().join("boxes.img"), cluster.files().join("boxes"));
-        File::create(&image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
-        let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
-        fs::create_dir(&mounted).unwrap();
+        loop_device::create(&image, FILESYSTEM_BYTES, Format::Ext4, &mounted).unwrap();
         let nodes = (1..=NODES).map(|number| cluster.data().join(format!("node-{number}")));
         let boxes = Self { image, mounted, nodes: nodes.filter(|node| node.exists()).collect(), cuts: 0 };
-        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&boxes.image).arg(&boxes.mounted));
         for node in &boxes.nodes {
             let _ = run(Command::new("cp").arg("-a").arg(node).arg(&boxes.mounted));
             fs::remove_dir_all(node).unwrap();
@@ -55,13 +48,6 @@ impl Boxes {
         }
     }
 
-    /// What was not synced is gone from here on.
-    fn cut_power(&self) {
-        let directory = File::open(&self.mounted).unwrap();
-        // SAFETY: the opcode takes a pointer to a 32-bit number, which is what `Setter` passes.
-        unsafe { ioctl(&directory, Setter::<SHUTDOWN, u32>::new(WITHOUT_LOG)) }.unwrap();
-    }
-
     /// Mounts what had reached the device. From a copy: another mount namespace may still hold the file system that was shut down, and
     /// the same device would be mounted as that.
     fn start_up(&mut self) {
@@ -73,7 +59,7 @@ impl Boxes {
         let survived = self.image.with_extension(format!("survived-{}", self.cuts));
         let _ = run(Command::new("cp").args(["--sparse=always", "--reflink=auto"]).arg(&self.image).arg(&survived));
         fs::remove_file(std::mem::replace(&mut self.image, survived)).unwrap();
-        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mounted));
+        loop_device::mount(&self.image, &self.mounted).unwrap();
         self.bind();
     }
 
@@ -91,7 +77,7 @@ impl Boxes {
     /// When one does not run or does not end.
     pub fn lose_power_with(&mut self, processes: &[Pid]) {
         processes.iter().try_for_each(|process| kill_process(*process, Signal::KILL)).unwrap();
-        self.cut_power();
+        loop_device::shut_down(&self.mounted).unwrap();
         let processes: Vec<String> = processes.iter().map(|process| process.as_raw_nonzero().to_string()).collect();
         wait_until("the boxes to be off", Duration::from_secs(30), || processes.iter().all(|process| is_dead(process)));
         self.start_up();

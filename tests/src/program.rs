@@ -1,7 +1,9 @@
 //! Running programs from tests: a failure shows the command and all it said.
 
 use rustix::process::{Pid, Signal, kill_process};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
@@ -61,9 +63,28 @@ pub fn cache_directory() -> PathBuf {
 /// When it cannot be run or its exit status is not 0.
 #[must_use]
 pub fn run(command: &mut Command) -> String {
-    let output = output(command);
-    assert!(output.status.success(), "{} failed ({}):\n{}", show(command), output.status, said(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    try_run(command).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Runs it, and returns its standard output.
+///
+/// # Errors
+/// When it cannot be run or its exit status is not 0.
+pub fn try_run(command: &mut Command) -> io::Result<String> {
+    let output =
+        command.output().map_err(|error| io::Error::other(format!("could not run {}: {error}", show(command))))?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("{} failed ({}):\n{}", show(command), output.status, said(&output))));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Opens a log that several processes write.
+///
+/// # Errors
+/// As [`File::open`].
+pub fn append_to(log: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).open(log)
 }
 
 /// Runs it, whatever becomes of it.

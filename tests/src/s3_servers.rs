@@ -2,7 +2,7 @@
 
 use crate::cluster::{HEAL_PATIENCE, wait_until};
 use crate::program::{output, run};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl S3Server {
     }
 
     fn spawn(&mut self, command: &mut Command) {
-        let log = File::options().append(true).create(true).open(self.files.join("log")).unwrap();
+        let log = crate::program::append_to(&self.files.join("log")).unwrap();
         self.processes.push(command.current_dir(&self.files).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     }
 

@@ -3,9 +3,10 @@
 use super::process::run;
 use crate::lifetime::report::{Doing, Outcome};
 use rustix::mount::{UnmountFlags, unmount};
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use weft_tests::loop_device::{self, Format};
 
 #[derive(Clone)]
 pub struct Device(PathBuf);
@@ -17,10 +18,7 @@ pub struct Stalled<'a>(&'a Device);
 impl Device {
     pub fn create(mount_point: PathBuf, bytes: u64) -> Outcome<Self> {
         let image = mount_point.with_extension("device-img");
-        fs::create_dir_all(&mount_point).doing("create a mount point")?;
-        File::create(&image).and_then(|file| file.set_len(bytes)).doing("create an image")?;
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-N", "64", "-O", "^has_journal"]).arg(&image))?;
-        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount_point))?;
+        loop_device::create(&image, bytes, Format::Carrier, &mount_point).doing("create a device")?;
         // The loop device keeps it until the last user has gone.
         fs::remove_file(image).doing("delete an image")?;
         Ok(Self(mount_point))

@@ -5,12 +5,13 @@ use super::process::run;
 use crate::lifetime::report::{Check, Doing, Outcome};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use rustix::mount::{UnmountFlags, unmount};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use weft_tests::loop_device;
+pub use weft_tests::loop_device::Format;
 
 /// The image is sparse.
 const IMAGE_BYTES: u64 = 2 << 30;
@@ -19,16 +20,7 @@ const FILLER: &str = "filler";
 const SMALL_FILES: &str = "small-files";
 /// ext4 has fewer. XFS has a million, which would take too long.
 const MAX_SMALL_FILES: u64 = 200_000;
-/// `FS_IOC_SHUTDOWN`, and its flag for not flushing the file system's log first.
-const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-const WITHOUT_LOG_FLUSH: u32 = 2;
 const BUSY_PATIENCE: Duration = Duration::from_secs(60);
-
-#[derive(Clone, Copy, Debug)]
-pub enum Format {
-    Ext4,
-    Xfs,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -64,11 +56,7 @@ impl FileSystem {
     fn create_on(device: Option<Device>, mount_point: PathBuf, format: Format) -> Outcome<Self> {
         fs::create_dir_all(&mount_point).doing("create a mount point")?;
         let this = Self { mount_point, is_dead: false, state: State::Unmounted, device };
-        File::create(this.image()).and_then(|image| image.set_len(IMAGE_BYTES)).doing("create an image")?;
-        match format {
-            Format::Ext4 => run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(this.image()))?,
-            Format::Xfs => run(Command::new("mkfs.xfs").arg("-q").arg(this.image()))?,
-        }
+        loop_device::format(&this.image(), IMAGE_BYTES, format).doing("create a file system")?;
         Ok(this)
     }
 
@@ -80,7 +68,7 @@ impl FileSystem {
 
     pub fn mount(&mut self) -> Outcome {
         if self.state == State::Unmounted && !self.is_dead {
-            run(Command::new("mount").args(["-o", "loop"]).arg(self.image()).arg(&self.mount_point))?;
+            loop_device::mount(&self.image(), &self.mount_point).doing("mount a file system")?;
             self.state = State::Mounted;
         }
         Ok(())
@@ -104,10 +92,7 @@ impl FileSystem {
     /// What was not synced is lost, and every access fails until the next mount.
     pub fn shut_down(&mut self) -> Outcome {
         if self.state == State::Mounted {
-            let root = File::open(&self.mount_point).doing("open a file system")?;
-            // SAFETY: the opcode takes a pointer to a 32-bit number, which is what `Setter` passes.
-            unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(WITHOUT_LOG_FLUSH)) }
-                .doing("shut a file system down")?;
+            loop_device::shut_down(&self.mount_point).doing("shut a file system down")?;
             self.state = State::ShutDown;
         }
         Ok(())

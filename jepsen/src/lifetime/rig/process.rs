@@ -1,25 +1,21 @@
 //! Child processes of a life: system tools, and `weft` commands with a time limit.
 
-use crate::lifetime::report::{Check, Doing, Outcome, time_of_day};
+use crate::lifetime::report::{Doing, Outcome, time_of_day};
 use rustix::fs::{MemfdFlags, memfd_create};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use weft_tests::program::{has_ended, said, show};
+use weft_tests::program::{has_ended, show, try_run};
 
 /// Runs a system tool that has to succeed.
 pub fn run(command: &mut Command) -> Outcome {
-    let output = command.stdin(Stdio::null()).output().doing(format_args!("run {}", show(command)))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(Check::Rig.violated(format!("{} failed: {}", show(command), said(&output))))
+    try_run(command).map(drop).doing("run a tool")
 }
 
-pub fn append_to(log: &Path) -> Outcome<File> {
-    OpenOptions::new().create(true).append(true).open(log).doing(format_args!("open {}", log.display()))
+fn append_to(log: &Path) -> Outcome<File> {
+    weft_tests::program::append_to(log).doing(format_args!("open {}", log.display()))
 }
 
 /// Starts a long-lived process whose output goes to `log`.

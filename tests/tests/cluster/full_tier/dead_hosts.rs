@@ -14,6 +14,7 @@ use weft_tests::cluster::{Cluster, is_mounted, pattern, wait_until};
 use weft_tests::guest::qmp::Qmp;
 use weft_tests::host::{Host, Takeover};
 use weft_tests::isolation::Isolation;
+use weft_tests::loop_device::{self, Format};
 use weft_tests::program::{end, output, run, said};
 
 /// What only a broken cluster exceeds.
@@ -143,10 +144,7 @@ fn a_migrated_vm_whose_host_died_starts_on_the_old_one_with_a_single_try() {
 
 /// An ext4 of its own, so that it is really full and nothing else is. It goes with the files of the test.
 fn mount_small_filesystem(image: &Path, mount_point: &Path) {
-    File::create(image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
-    let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-    fs::create_dir(mount_point).unwrap();
-    let _ = run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount_point));
+    loop_device::create(image, FILESYSTEM_BYTES, Format::Ext4, mount_point).unwrap();
 }
 
 /// Appends until there is no space, with an fsync a piece; how many pieces fitted.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_tests::guest::{Aio, Blueprint, Console, Vm, image, prepare_memory};
 use weft_tests::isolation::Isolation;
+use weft_tests::loop_device::{self, Format};
 use weft_tests::program::{output, run, said};
 
 /// Three disks share this file system: journals, ballast and reserve of each leave room for little data.
@@ -42,10 +43,7 @@ fn leave(small: &Path, bytes: u64) {
 
 /// An ext4 of its own, so that it is really full and nothing else is. It goes with the files of the test.
 fn mount_small_filesystem(image: &Path, mount_point: &Path) {
-    File::create(image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
-    let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-    fs::create_dir(mount_point).unwrap();
-    let _ = run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount_point));
+    loop_device::create(image, FILESYSTEM_BYTES, Format::Ext4, mount_point).unwrap();
 }
 
 #[test]
