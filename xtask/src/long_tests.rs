@@ -1,4 +1,4 @@
-//! Tests that take too long for any tier: each is ignored, and a task of its own runs it on the optimised program.
+//! Tests that take too long for any tier: each is ignored, and runs on the optimised program.
 
 use crate::command::run;
 use crate::packages;

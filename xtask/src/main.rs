@@ -6,18 +6,15 @@ mod attack;
 mod bench;
 mod command;
 mod compose;
-mod crowd;
 mod dev;
 #[cfg(test)]
 mod documents;
-mod fsx;
 mod fuzz;
 mod gate;
 mod jepsen;
 mod lifetime;
 mod linters;
 mod long_tests;
-mod migrations;
 mod package;
 mod packages;
 mod passed;
@@ -59,20 +56,6 @@ enum Task {
     Bench(bench::BenchArguments),
     /// Start docker-compose.yml, kill a node, heal, compare; needs a container engine
     ComposeTest(compose::ComposeArguments),
-    /// Random operations on a file against a model, through one mount or several
-    Fsx(fsx::FsxArguments),
-    /// Guests whose images grow move between hosts while nodes die; some ten minutes
-    Migrations(migrations::MigrationArguments),
-    /// Every command on an image of many chunks, beside a guest that must not wait; takes hours
-    AtSize {
-        /// Chunks of the image
-        #[arg(long, default_value_t = 250_000)]
-        chunks: u64,
-    },
-    /// Hundreds of mounts that begin at once and all write; minutes
-    Crowd(crowd::CrowdArguments),
-    /// PostgreSQL and a real project on a mount, with everything killed in between; minutes
-    Workloads(workloads::WorkloadArguments),
     /// A cluster of an earlier release becomes one of this release; builds that one first
     UpgradeTest(upgrade::UpgradeArguments),
     /// Make the archives that tests/stored-states lacks; builds the earlier releases first
@@ -102,13 +85,6 @@ fn main() -> ExitCode {
         Task::Fuzz(arguments) => fuzz::run_fuzz(&arguments),
         Task::Bench(arguments) => bench::run_bench(&arguments),
         Task::ComposeTest(arguments) => compose::run_compose_test(&arguments),
-        Task::Fsx(arguments) => fsx::run_fsx(&arguments),
-        Task::Migrations(arguments) => migrations::run_migrations(&arguments),
-        Task::AtSize { chunks } => {
-            long_tests::run_ignored(&["cost_classes"], "", &[("WEFT_CHUNKS", chunks.to_string().as_ref())])
-        }
-        Task::Crowd(arguments) => crowd::run_crowd(&arguments),
-        Task::Workloads(arguments) => workloads::run_workloads(&arguments),
         Task::UpgradeTest(arguments) => upgrade::run_upgrade_test(&arguments),
         Task::StoreClusters => stored_clusters::store_clusters(),
         Task::Jepsen(arguments) => jepsen::run_jepsen(&arguments),

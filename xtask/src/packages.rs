@@ -169,12 +169,12 @@ pub fn ensure_for_release() -> Result<(), String> {
     ensure(&[tool("gpg", "gnupg"), tool("apt-ftparchive", "apt-utils")])
 }
 
-/// What `cargo xtask workloads` needs beyond that.
+/// What `cargo xtask test --long` needs beyond that.
 pub fn ensure_for_workloads() -> Result<(), String> {
     ensure(FOR_WORKLOADS)
 }
 
-/// What `cargo xtask workloads --only backups` needs beyond that. Debian has none of the S3 servers.
+/// What the backups to S3 servers need beyond that. Debian has none of the S3 servers.
 pub fn ensure_for_backups() -> Result<(), String> {
     if let Some(missing) = ["weed", "minio", "mc", "garage"].into_iter().find(|program| !is_installed(program)) {
         return Err(format!(
@@ -184,7 +184,7 @@ pub fn ensure_for_backups() -> Result<(), String> {
     ensure(&[tool("restic", "restic"), tool("curl", "curl"), tool("socat", "socat")])
 }
 
-/// What `cargo xtask workloads --only gateway-speed` needs beyond that.
+/// What the benchmark of the gateways needs beyond that.
 pub fn ensure_for_gateway_speed() -> Result<(), String> {
     ensure(&[
         tool("tgtd", "tgt"),
@@ -195,7 +195,7 @@ pub fn ensure_for_gateway_speed() -> Result<(), String> {
     ])
 }
 
-/// What `cargo xtask workloads --only proxmox` needs beyond that: the Perl modules that Proxmox's sources use.
+/// What the tests against Proxmox VE need beyond that: the Perl modules that Proxmox's sources use.
 pub fn ensure_for_proxmox() -> Result<(), String> {
     ensure(&[
         tool("/usr/share/doc/libanyevent-perl/copyright", "libanyevent-perl"),

@@ -34,6 +34,9 @@ pub struct TestArguments {
     /// The full tier: an optimised program, time limits, fixed seeds. With NAME: those cluster tests, run in that way
     #[arg(long, conflicts_with = "package")]
     full: bool,
+    /// The cluster tests whose name contains NAME, the ignored ones too: as with --full, but with no timeout and all their output
+    #[arg(long, requires = "name", conflicts_with_all = ["package", "full"])]
+    long: bool,
     /// Run only those tests of the full tier that have not passed with this program and their present source
     #[arg(long, requires = "full", conflicts_with = "name")]
     resume: bool,
@@ -46,6 +49,9 @@ pub struct TestArguments {
 }
 
 pub fn run_tests(arguments: &TestArguments) -> Result<(), String> {
+    if let Some(name) = arguments.name.as_deref().filter(|_| arguments.long) {
+        return crate::workloads::run_long(name);
+    }
     if arguments.full && arguments.name.is_none() {
         return full_tier(arguments);
     }

@@ -1,14 +1,10 @@
-//! `cargo xtask workloads`: big programs on a mount, under the worst that may happen to them. Minutes each, so in no
-//! tier of `cargo xtask test`.
+//! `cargo xtask test --long NAME`: runs tests that no tier has, and brings the programs and sources that they need.
 //!
-//! Responsible for: bringing the programs and the source of the project, and naming them to the tests (`postgres` and
-//! `real_project` in `tests/tests`). Guarantees: nothing but apt's repositories is asked, and apt's own settings and lists
-//! stay as they are. Must not know: what the workloads do.
+//! Guarantees: nothing but apt's repositories is asked, and apt's own settings and lists stay as they are. Must not know: what the tests do.
 
 use crate::command::{capture, run, target_directory};
-use crate::long_tests::run_ignored;
-use crate::packages;
-use clap::{Args, ValueEnum};
+use crate::gate::Sources;
+use crate::{long_tests, packages, posix_suite};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,110 +14,30 @@ const PROJECT: &str = "zlib";
 /// Debian's keys; elsewhere those are asked that apt trusts anyway.
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
-#[derive(Args)]
-pub struct WorkloadArguments {
-    /// Only this one
-    #[arg(long)]
-    only: Option<Workload>,
-    /// How long PostgreSQL works before each thing that happens to it; with snapshots, in all
-    #[arg(long, default_value_t = 20)]
-    seconds: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Workload {
-    /// PostgreSQL with pgbench: SIGKILL of all of it, then of its mount and a node
-    Postgres,
-    /// A real project cloned, built and tested
-    Git,
-    /// copy_file_range of half a gibibyte, timed
-    Copy,
-    /// A guest with PostgreSQL gets a snapshot every ten seconds while nodes die; each is cloned and booted
-    Snapshots,
-    /// 2,000 snapshots with two kept, under truncation, discard and a dead node
-    Layers,
-    /// Backups to SeaweedFS, MinIO and Garage, which have to be on the path, and an index of 10 TiB; runs only when named
-    Backups,
-    /// The storage plugin, the doctor and the stand-in for `qm` against the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
-    Proxmox,
-    /// The whole suites of the NFS and iSCSI judges, and a guest that verifies its writes through every kind of failover
-    Gateways,
-    /// The speed of NBD, iSCSI and NFS beside the mount, tgt and NFS-Ganesha; runs only when named
-    GatewaySpeed,
-    /// LUKS under a node and its disk, in a guest
-    Encryption,
-    /// Disks of 150 IOPS with their journals on flash, and I/O limits beside what fio measures; runs only when named
-    HardDisks,
-    /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
-    Alarms,
-    /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
-    Boxes,
-    /// 10 GiB are discarded on a disk with slow punches while another file is written, timed
-    Discards,
-    /// Three nodes and a verifying guest for ten minutes beside 100 busy processes
-    BusyHost,
-}
-
-pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
+pub fn run_long(name: &str) -> Result<(), String> {
+    let (code, _) = Sources::read()?.code_for(name, None);
     packages::ensure_for_workloads()?;
-
-    let wanted = |workload| arguments.only.is_none_or(|only| only == workload);
-    if wanted(Workload::Git) {
-        run_ignored(&["real_project"], "", &[("WEFT_PROJECT", source_archive()?.as_ref())])?;
+    let mut command = long_tests::command("all()")?;
+    if posix_suite::is_named_in(&code) {
+        command.envs(posix_suite::ensure());
     }
-    if wanted(Workload::Copy) {
-        run_ignored(&["copies"], "", &[])?;
+    if code.contains("WEFT_POSTGRES") {
+        command.env("WEFT_POSTGRES", packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?);
     }
-    if wanted(Workload::Alarms) {
-        run_ignored(&["alarms"], "", &[])?;
+    if code.contains("WEFT_PROJECT") {
+        command.env("WEFT_PROJECT", source_archive()?);
     }
-    if wanted(Workload::Boxes) {
-        run_ignored(&["boxes_come_and_go"], "", &[])?;
-    }
-    if wanted(Workload::Discards) {
-        run_ignored(&["dying_disks"], "", &[])?;
-    }
-    if wanted(Workload::BusyHost) {
-        run_ignored(&["busy_host"], "", &[])?;
-    }
-    if wanted(Workload::Layers) {
-        run_ignored(&["snapshots_for_ever"], "", &[])?;
-    }
-    if wanted(Workload::Gateways) {
-        let suites = crate::posix_suite::ensure();
-        let suites: Vec<_> = suites.iter().map(|(variable, program)| (*variable, program.as_os_str())).collect();
-        ["libiscsi", "failover"].into_iter().try_for_each(|part| run_ignored(&["gateways"], part, &suites))?;
-    }
-    if wanted(Workload::Encryption) {
-        run_ignored(&["provisioning"], "encryption", &[])?;
-    }
-    if arguments.only == Some(Workload::HardDisks) {
-        for benchmark in ["speed::hard_disks", "speed::limits"] {
-            run_ignored(&["provisioning"], benchmark, &[])?;
-        }
-    }
-    if arguments.only == Some(Workload::GatewaySpeed) {
-        packages::ensure_for_gateway_speed()?;
-        run_ignored(&["gateways"], "speed", &[])?;
-    }
-    if arguments.only == Some(Workload::Backups) {
-        packages::ensure_for_backups()?;
-        let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
-        run_ignored(&["backups_to_s3", "backups_over_tls"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
-        run_large_index()?;
-    }
-    if arguments.only == Some(Workload::Proxmox) {
-        let sources = proxmox_sources()?;
+    if name.contains("proxmox") {
+        command.env("WEFT_PROXMOX", proxmox_sources()?);
         packages::ensure_for_proxmox()?;
-        run_ignored(&["proxmox", "proxmox_guests"], "", &[("WEFT_PROXMOX", sources.as_ref())])?;
     }
-    let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
-    for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {
-        let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
-        let seconds = arguments.seconds.to_string();
-        run_ignored(&[test], "", &[("WEFT_POSTGRES", programs.as_ref()), ("WEFT_POSTGRES_SECONDS", seconds.as_ref())])?;
+    if name.contains("backups_") {
+        packages::ensure_for_backups()?;
     }
-    Ok(())
+    if name.contains("gateways::speed") {
+        packages::ensure_for_gateway_speed()?;
+    }
+    run(command.args(["--run-ignored", "all", "--", name]))
 }
 
 /// The ignored test of `weft-repository`.

@@ -20,8 +20,8 @@ use std::process::Command;
 // Filtersets of nextest.
 const BENCHMARKS: &str =
     "(test(::speed::) | test(/_beside_restic$/) | test(/_is_measured$/) | test(a_guest_boots_from_a_mounted_backup))";
-/// As in the tasks that run these tests by themselves, except that `cargo xtask at-size` has ten times the chunks.
-const SIZES: [(&str, &str); 3] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20"), ("WEFT_MOVES", "100")];
+/// The large image has a tenth of its usual chunks.
+const SIZES: [(&str, &str); 1] = [("WEFT_CHUNKS", "25000")];
 
 #[derive(Args)]
 pub struct ReleaseArguments {

@@ -1,6 +1,6 @@
 //! What an administrator has to hear of is done to real processes and file systems, and the monitor's hook hears of each.
 //!
-//! Run by `cargo xtask workloads --only alarms`. A dead box is in `monitor.rs`.
+//! Run by `cargo xtask test --long alarms::`. A dead box is in `monitor.rs`.
 
 use serde_json::Value;
 use std::fs;
@@ -61,7 +61,7 @@ fn replace_disk(cluster: &Cluster, with: &Path) {
 }
 
 #[test]
-#[ignore = "takes minutes; run by cargo xtask workloads"]
+#[ignore = "takes minutes; run by cargo xtask test --long alarms::"]
 fn a_disk_that_is_slow_fills_and_fails_is_told_each_time() {
     let cluster = Cluster::start();
     let files = cluster.files();
@@ -92,7 +92,7 @@ fn a_disk_that_is_slow_fills_and_fails_is_told_each_time() {
 }
 
 #[test]
-#[ignore = "takes minutes; run by cargo xtask workloads"]
+#[ignore = "takes minutes; run by cargo xtask test --long alarms::"]
 fn a_lone_voter_a_wrong_clock_and_a_silent_host_are_told() {
     let mut cluster = Cluster::start_with(&["--nodes", "2"]);
     let (pager, host) = (Pager::of(&cluster), Host::first(&cluster));

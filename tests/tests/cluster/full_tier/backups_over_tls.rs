@@ -1,6 +1,6 @@
 //! `weft backup` against MinIO and Garage over TLS, in this test's network namespace: ransomware, outages, wrong clocks, and speed.
 //!
-//! Run by `cargo xtask workloads --only backups`.
+//! Run by `cargo xtask test --long backups_over_tls`.
 
 use serde_json::json;
 use std::fs::{self, File};
@@ -42,7 +42,7 @@ fn now() -> String {
 }
 
 #[test]
-#[ignore = "needs MinIO; run by cargo xtask workloads"]
+#[ignore = "needs MinIO; run by cargo xtask test --long backups_over_tls"]
 fn ransomware_with_every_key_destroys_no_backup_in_a_locked_bucket() {
     let cluster = Cluster::start();
     let (_, minio, image) =
@@ -99,7 +99,7 @@ fn ransomware_with_every_key_destroys_no_backup_in_a_locked_bucket() {
 }
 
 #[test]
-#[ignore = "needs Garage; run by cargo xtask workloads"]
+#[ignore = "needs Garage; run by cargo xtask test --long backups_over_tls"]
 fn a_server_without_versions_or_policies_works_and_its_limits_are_named() {
     let cluster = Cluster::start();
     let (_, (garage, keys), image) =
@@ -127,7 +127,7 @@ fn a_server_without_versions_or_policies_works_and_its_limits_are_named() {
 }
 
 #[test]
-#[ignore = "takes 16 minutes, and needs MinIO; run by cargo xtask workloads"]
+#[ignore = "takes 16 minutes, and needs MinIO; run by cargo xtask test --long backups_over_tls"]
 fn a_restore_outlasts_15_minutes_without_its_server() {
     let cluster = Cluster::start();
     let (_, mut minio, image) =
@@ -152,7 +152,7 @@ fn a_restore_outlasts_15_minutes_without_its_server() {
 }
 
 #[test]
-#[ignore = "needs faketime; run by cargo xtask workloads"]
+#[ignore = "needs faketime; run by cargo xtask test --long backups_over_tls"]
 fn a_wrong_clock_on_the_backup_machine_makes_no_backup_and_expires_none() {
     let cluster = Cluster::start();
     let _ = Typist::when_ready(cluster.data());
@@ -183,7 +183,7 @@ fn seconds_of(work: impl FnOnce()) -> f64 {
 }
 
 #[test]
-#[ignore = "a benchmark that needs MinIO and restic; run by cargo xtask workloads"]
+#[ignore = "a benchmark that needs MinIO and restic; run by cargo xtask test --long backups_over_tls"]
 fn rates_at_50_ms_beside_restic() {
     const MIB: usize = 1024;
     let cluster = Cluster::start();
@@ -250,7 +250,7 @@ fn boot_from_overlay_on(base: &Path, overlay: &Path) {
 }
 
 #[test]
-#[ignore = "a benchmark that needs MinIO and PostgreSQL; run by cargo xtask workloads"]
+#[ignore = "a benchmark that needs MinIO and PostgreSQL; run by cargo xtask test --long backups_over_tls"]
 fn a_guest_boots_from_a_mounted_backup_without_a_cluster() {
     let programs = PathBuf::from(std::env::var_os("WEFT_POSTGRES").expect("WEFT_POSTGRES names PostgreSQL's programs"));
     let mut cluster = Cluster::start();

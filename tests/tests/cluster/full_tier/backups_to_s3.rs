@@ -1,6 +1,6 @@
 //! `weft backup` against a real S3 server, in this test's network namespace, and the bytes that it sends beside restic.
 //!
-//! Run by `cargo xtask workloads --only backups`, which needs `weed` of SeaweedFS on the path.
+//! Run by `cargo xtask test --long backups_to_s3`, which needs `weed` of SeaweedFS on the path.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -121,7 +121,7 @@ fn begin(cluster: &Cluster) -> (Typist, Seaweed, Operator) {
 }
 
 #[test]
-#[ignore = "needs SeaweedFS; run by cargo xtask workloads"]
+#[ignore = "needs SeaweedFS; run by cargo xtask test --long backups_to_s3"]
 fn backups_in_a_bucket_survive_kills_prunes_and_a_flipped_bit() {
     let cluster = Cluster::start();
     let (_, s3, operator) = begin(&cluster);
@@ -137,7 +137,7 @@ fn backups_in_a_bucket_survive_kills_prunes_and_a_flipped_bit() {
 }
 
 #[test]
-#[ignore = "needs SeaweedFS; run by cargo xtask workloads"]
+#[ignore = "needs SeaweedFS; run by cargo xtask test --long backups_to_s3"]
 fn a_database_that_is_restored_into_a_new_cluster_has_every_transaction_from_before_its_snapshot() {
     let programs = PathBuf::from(std::env::var_os("WEFT_POSTGRES").expect("WEFT_POSTGRES names PostgreSQL's programs"));
     let mut cluster = Cluster::start();
@@ -169,7 +169,7 @@ fn a_database_that_is_restored_into_a_new_cluster_has_every_transaction_from_bef
 }
 
 #[test]
-#[ignore = "needs SeaweedFS, restic and 45 GB; run by cargo xtask workloads"]
+#[ignore = "needs SeaweedFS, restic and 45 GB; run by cargo xtask test --long backups_to_s3"]
 fn bytes_sent_for_a_percent_of_10_gb_beside_restic() {
     const BLOCK: u64 = 4096;
     const BLOCKS: u64 = 10_000_000_000 / BLOCK;

@@ -196,7 +196,7 @@ fn verify_with_fio(file: &std::path::Path, done: &AtomicBool) -> usize {
 }
 
 #[test]
-#[ignore = "takes minutes; run by cargo xtask workloads"]
+#[ignore = "takes minutes; run by cargo xtask test --long boxes_come_and_go"]
 fn three_boxes_grow_to_six_and_shrink_back_under_fio() {
     let cluster = Cluster::start();
     let (file, done) = (cluster.mount().join("image"), AtomicBool::new(false));

@@ -36,7 +36,7 @@ fn write_and_verify(round: u64) -> [String; 2] {
 }
 
 #[test]
-#[ignore = "takes all processors for ten minutes: cargo xtask workloads --only busy-host"]
+#[ignore = "takes all processors for ten minutes: cargo xtask test --long busy_host"]
 fn three_nodes_and_a_guest_come_through_ten_minutes_beside_a_hundred_busy_processes() {
     let cluster = Cluster::start();
     let (image, root) = (cluster.mount().join("disk.raw"), cluster.files().join("guest"));

@@ -203,9 +203,9 @@ fn a_copy_goes_on_while_nodes_die(cluster: &Cluster, a: &Path, b: &Path) {
     }
 }
 
-/// `cargo xtask workloads --only copy`.
+/// `cargo xtask test --long copying_half`.
 #[test]
-#[ignore = "run by `cargo xtask workloads --only copy`"]
+#[ignore = "run by `cargo xtask test --long copying_half`"]
 fn copying_half_a_gibibyte_is_measured() {
     let cluster = Cluster::start();
     let source = create(&cluster.mount().join("source"));

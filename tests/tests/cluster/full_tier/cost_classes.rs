@@ -152,9 +152,9 @@ fn be_guest(image: &File, longest_ms: &AtomicU64, is_done: &AtomicBool) {
 }
 
 #[test]
-#[ignore = "takes hours; run by cargo xtask at-size"]
+#[ignore = "takes hours; run by cargo xtask test --long on_a_large_image"]
 fn no_operation_on_a_large_image_delays_the_guest_of_another() {
-    let chunks: u64 = std::env::var("WEFT_CHUNKS").expect("WEFT_CHUNKS is the size of the image").parse().unwrap();
+    let chunks: u64 = std::env::var("WEFT_CHUNKS").map_or(250_000, |chunks| chunks.parse().unwrap());
     let (site, longest_ms, is_done) =
         (Site::filled(chunks, 8 * chunks, 0, RegularScrub::On), AtomicU64::new(0), AtomicBool::new(false));
     let (cluster, mut faults) = (&site.cluster, Vec::new());

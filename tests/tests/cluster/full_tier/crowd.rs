@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(900);
 /// The disk timeout of Linux is thirty seconds.
 const PATIENCE_OF_A_GUEST: Duration = Duration::from_secs(20);
 
-/// A number from the environment, for `cargo xtask crowd`.
+/// A number from the environment: `WEFT_MOUNTS`.
 fn mounts() -> usize {
     std::env::var("WEFT_MOUNTS").ok().and_then(|number| number.parse().ok()).unwrap_or(200)
 }
@@ -96,9 +96,9 @@ fn longest_wait(mount: &Path, done: &AtomicBool) -> Duration {
     longest
 }
 
-/// `cargo xtask crowd`
+/// `cargo xtask test --long many_mounts`
 #[test]
-#[ignore = "takes minutes; run by cargo xtask crowd"]
+#[ignore = "takes minutes; run by cargo xtask test --long many_mounts"]
 fn many_mounts_that_begin_at_once_are_all_served_and_nobody_else_suffers() {
     let cluster = Cluster::start();
     let processors = std::thread::available_parallelism().map_or(1, usize::from);

@@ -1,6 +1,6 @@
 //! Random operations against a model, through one mount and through two at once.
 //!
-//! `WEFT_FSX_SECONDS` (for each test), `WEFT_FSX_SEED` and `WEFT_FSX_MOUNTS` are set by `cargo xtask fsx`.
+//! `WEFT_FSX_SECONDS` (for each test), `WEFT_FSX_SEED` and `WEFT_FSX_MOUNTS` change the run: `WEFT_FSX_SECONDS=600 cargo xtask test --long full_tier::fsx`.
 
 use std::time::{Duration, Instant};
 use weft_tests::cluster::Cluster;

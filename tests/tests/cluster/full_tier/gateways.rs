@@ -1,4 +1,4 @@
-//! NBD, iSCSI and NFS under a guest. The ignored tests are the long forms: `cargo xtask workloads --only gateways`.
+//! NBD, iSCSI and NFS under a guest. The ignored tests are the long forms: `cargo xtask test --long gateways::failover`.
 
 mod failover;
 mod guest;

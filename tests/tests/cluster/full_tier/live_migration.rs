@@ -341,11 +341,11 @@ fn twenty_moves_without_locks_lose_nothing_and_the_image_is_in_use_only_where_it
     }
 }
 
-/// `cargo xtask migrations`. The guest itself notices a stale byte.
+/// `cargo xtask test --long many_moves`. The guest itself notices a stale byte.
 #[test]
-#[ignore = "takes some ten minutes: cargo xtask migrations"]
+#[ignore = "takes some ten minutes: cargo xtask test --long many_moves"]
 fn many_moves_of_growing_images_meet_no_stale_byte_while_nodes_die() {
-    let moves = std::env::var("WEFT_MOVES").ok().and_then(|moves| moves.parse().ok()).unwrap_or(MOVES);
+    let moves = std::env::var("WEFT_MOVES").ok().and_then(|moves| moves.parse().ok()).unwrap_or(100);
     let two = Two::start();
     let dies = |number: u64| number % DEATH_ONE_IN == DEATH_ONE_IN - 1;
     let victim = std::cell::Cell::new(0);

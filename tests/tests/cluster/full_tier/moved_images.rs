@@ -148,9 +148,9 @@ fn images_that_grow_while_the_next_host_has_them_open_are_read_there_as_they_wer
     }
 }
 
-/// `cargo xtask migrations`
+/// `cargo xtask test --long many_moves`
 #[test]
-#[ignore = "takes minutes: cargo xtask migrations"]
+#[ignore = "takes minutes: cargo xtask test --long many_moves"]
 fn images_are_read_as_they_were_written_after_many_moves_while_nodes_die() {
     let count = std::env::var("WEFT_MOVES").ok().and_then(|moves| moves.parse().ok()).unwrap_or(10 * MOVES);
     let cluster = Cluster::start();

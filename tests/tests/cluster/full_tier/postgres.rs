@@ -1,7 +1,7 @@
 //! PostgreSQL on the mount: what it acknowledged is there after SIGKILL of all of it, and after the death of its host and
 //! of a node at once. (docs/SEMANTICS.md, S7.)
 //!
-//! Run by `cargo xtask workloads --only postgres`, which brings PostgreSQL and says in `WEFT_POSTGRES` where it is.
+//! Run by `cargo xtask test --long postgres::`, which brings PostgreSQL and says in `WEFT_POSTGRES` where it is.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -177,10 +177,11 @@ fn insert_rows(mut psql: Child, client: usize, ledger: &Ledger, stop: &AtomicBoo
 }
 
 #[test]
-#[ignore = "run by `cargo xtask workloads --only postgres`"]
+#[ignore = "run by `cargo xtask test --long postgres::`"]
 fn what_postgres_acknowledged_outlives_its_processes_its_host_and_a_node() {
-    let programs =
-        PathBuf::from(std::env::var_os("WEFT_POSTGRES").expect("`cargo xtask workloads` sets WEFT_POSTGRES"));
+    let programs = PathBuf::from(
+        std::env::var_os("WEFT_POSTGRES").expect("`cargo xtask test --long postgres::` sets WEFT_POSTGRES"),
+    );
     let cluster = Cluster::start();
     // The user postgres has to get through it to the mount and to its socket.
     fs::set_permissions(cluster.files(), Permissions::from_mode(0o711)).unwrap();

@@ -1,6 +1,6 @@
 //! Device classes, external journals, quotas, I/O limits, the replication network and LUKS, as an administrator uses them.
 //!
-//! The ignored tests run with `cargo xtask workloads --only encryption` and `--only hard-disks`.
+//! The ignored tests run with `cargo xtask test --long provisioning::encryption` and `provisioning::speed`.
 
 mod classes;
 mod encryption;

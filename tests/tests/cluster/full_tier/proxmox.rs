@@ -1,6 +1,6 @@
 //! The storage plugin, loaded by the real `PVE::Storage` of Proxmox VE. `tests/proxmox/judge.pl` has the cases.
 //!
-//! The short form, `tests/proxmox/short.pl`, needs none of its sources. The long one is run by `cargo xtask workloads --only proxmox`. `WEFT_PROXMOX` lists directories, like `PATH`, of which each has `pve-storage` and
+//! The short form, `tests/proxmox/short.pl`, needs none of its sources. The long one is run by `cargo xtask test --long proxmox`. `WEFT_PROXMOX` lists directories, like `PATH`, of which each has `pve-storage` and
 //! `pve-common` of one version.
 
 use std::fs;
@@ -91,7 +91,7 @@ fn the_storage_is_reported_offline_in_time_while_its_cluster_is_stopped() {
 }
 
 #[test]
-#[ignore = "needs the sources of Proxmox VE; run by cargo xtask workloads"]
+#[ignore = "needs the sources of Proxmox VE; run by cargo xtask test --long proxmox"]
 fn proxmox_manages_images_snapshots_and_clones_through_the_plugin() {
     let versions = std::env::var_os("WEFT_PROXMOX").expect("WEFT_PROXMOX names the sources of Proxmox VE");
     std::env::split_paths(&versions).for_each(|sources| judge(&sources));

@@ -172,7 +172,7 @@ const STUB: &str =
 sub cfs_register_file { } sub cfs_read_file { } sub cfs_write_file { } sub cfs_lock_file { } 1;";
 
 #[test]
-#[ignore = "needs the sources of Proxmox VE; run by cargo xtask workloads"]
+#[ignore = "needs the sources of Proxmox VE; run by cargo xtask test --long proxmox_guests"]
 fn the_doctor_and_the_stand_in_for_qm_agree_with_the_sources_of_proxmox() {
     let versions = std::env::var_os("WEFT_PROXMOX").expect("WEFT_PROXMOX names the sources of Proxmox VE");
     for sources in std::env::split_paths(&versions) {

@@ -1,6 +1,6 @@
 //! A project that people use is cloned, built and tested on the mount, and comes out as on a local directory.
 //!
-//! Run by `cargo xtask workloads --only git`, which downloads the source and names the archive in `WEFT_PROJECT`.
+//! Run by `cargo xtask test --long real_project`, which downloads the source and names the archive in `WEFT_PROJECT`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -92,9 +92,11 @@ fn find_artefacts(top: &Path, directory: &Path, found: &mut BTreeMap<PathBuf, St
 }
 
 #[test]
-#[ignore = "run by `cargo xtask workloads --only git`"]
+#[ignore = "run by `cargo xtask test --long real_project`"]
 fn a_real_project_is_cloned_built_and_tested_as_on_a_local_directory() {
-    let archive = PathBuf::from(std::env::var_os("WEFT_PROJECT").expect("`cargo xtask workloads` sets WEFT_PROJECT"));
+    let archive = PathBuf::from(
+        std::env::var_os("WEFT_PROJECT").expect("`cargo xtask test --long real_project` sets WEFT_PROJECT"),
+    );
     let local = tempfile::tempdir().unwrap();
     let origin = repository(&archive, local.path());
     let here = local.path().join("here");

@@ -84,7 +84,7 @@ fn layers_stay_few_under_truncation_discard_and_a_dead_node() {
 }
 
 #[test]
-#[ignore = "takes minutes; run by cargo xtask workloads"]
+#[ignore = "takes minutes; run by cargo xtask test --long snapshots_for_ever"]
 fn two_thousand_rounds_leave_few_layers() {
     take_and_delete(2000);
 }

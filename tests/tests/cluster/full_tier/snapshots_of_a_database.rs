@@ -1,6 +1,6 @@
 //! A guest with ext4 and PostgreSQL gets a snapshot every ten seconds under pgbench while nodes die. Each is cloned and booted.
 //!
-//! Run by `cargo xtask workloads --only snapshots`, which says where PostgreSQL is and for how long the guest works.
+//! Run by `cargo xtask test --long snapshots_of_a_database`, which says where PostgreSQL is. `WEFT_POSTGRES_SECONDS` is how long the guest works.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,10 +12,10 @@ const EVERY: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(600);
 
 #[test]
-#[ignore = "takes minutes; run by cargo xtask workloads"]
+#[ignore = "takes minutes; run by cargo xtask test --long snapshots_of_a_database"]
 fn every_snapshot_of_a_working_database_recovers_with_all_that_was_committed_before() {
     let programs = PathBuf::from(std::env::var_os("WEFT_POSTGRES").expect("WEFT_POSTGRES names PostgreSQL's programs"));
-    let seconds: u64 = std::env::var("WEFT_POSTGRES_SECONDS").expect("how long the guest works").parse().unwrap();
+    let seconds: u64 = std::env::var("WEFT_POSTGRES_SECONDS").map_or(20, |seconds| seconds.parse().unwrap());
     let cluster = Cluster::start();
     let _ = Typist::when_ready(cluster.data());
     let source = cluster.files().join("database.raw");

@@ -53,7 +53,7 @@ fn stop(guest: &mut Shell) {
 }
 
 #[test]
-#[ignore = "boots two guests: cargo xtask workloads --only encryption"]
+#[ignore = "boots two guests: cargo xtask test --long provisioning::encryption"]
 fn an_encrypted_volume_reaches_no_raw_device_and_a_locked_disk_is_not_formatted() {
     let isolation = Isolation::enter();
     let files = isolation.files();

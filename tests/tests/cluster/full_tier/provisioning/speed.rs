@@ -52,7 +52,7 @@ fn sustain(what: &str, file: &Path, block: &str, [ramp_seconds, seconds]: [u32; 
 }
 
 #[test]
-#[ignore = "a benchmark: cargo xtask workloads --only hard-disks"]
+#[ignore = "a benchmark: cargo xtask test --long provisioning::speed"]
 fn hard_disks_with_a_journal_on_flash() {
     // Dropped after the cluster.
     let mut devices = Vec::new();
@@ -102,7 +102,7 @@ fn hard_disks_with_a_journal_on_flash() {
 }
 
 #[test]
-#[ignore = "a benchmark: cargo xtask workloads --only hard-disks"]
+#[ignore = "a benchmark: cargo xtask test --long provisioning::speed"]
 fn limits_beside_what_fio_measures() {
     let cluster = Cluster::start();
     let (weft, file) = (administrator(&cluster), cluster.mount().join("image"));
