@@ -29,6 +29,6 @@ pub mod refusal;
 pub mod s3_servers;
 pub mod shortened_time;
 pub mod snapshots;
-mod starter;
+pub mod starter;
 pub mod stored;
 pub mod transfers;

@@ -1,6 +1,4 @@
 //! Starts a `weft dev` cluster and directs commands at it, for the tests and for `cargo xtask bench`.
-//!
-//! It uses the standard library alone, because `xtask` compiles this file too.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

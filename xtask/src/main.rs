@@ -3,8 +3,6 @@
 //! `test` runs the first or the full tier of tests, `fuzz` attacks simulated clusters, `bench` measures, `ci` is what CI runs, `fix` is the only one that changes files.
 
 mod attack;
-mod bench;
-mod command;
 mod compose;
 mod dev;
 #[cfg(test)]
@@ -16,7 +14,6 @@ mod lifetime;
 mod linters;
 mod long_tests;
 mod package;
-mod packages;
 mod passed;
 mod phases;
 mod planted_bugs;
@@ -25,13 +22,14 @@ mod search;
 mod stored_clusters;
 mod test;
 mod test_notes;
-mod test_runner;
 mod upgrade;
 mod workloads;
 
 use clap::{Parser, Subcommand};
 use command::{cargo, run};
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
+use xtask::{command, packages, test_runner};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "Developer tasks of Weft")]
@@ -53,7 +51,11 @@ enum Task {
     #[command(disable_help_flag = true)]
     Fuzz(fuzz::FuzzArguments),
     /// Measure a development cluster with fio, and a peer beside it
-    Bench(bench::BenchArguments),
+    #[command(disable_help_flag = true)]
+    Bench {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
     /// Start docker-compose.yml, kill a node, heal, compare; needs a container engine
     ComposeTest(compose::ComposeArguments),
     /// A cluster of an earlier release becomes one of this release; builds that one first
@@ -83,7 +85,7 @@ fn main() -> ExitCode {
         Task::Test(arguments) => test::run_tests(&arguments),
         Task::Search(arguments) => search::run_search(&arguments),
         Task::Fuzz(arguments) => fuzz::run_fuzz(&arguments),
-        Task::Bench(arguments) => bench::run_bench(&arguments),
+        Task::Bench { words } => bench(&words),
         Task::ComposeTest(arguments) => compose::run_compose_test(&arguments),
         Task::UpgradeTest(arguments) => upgrade::run_upgrade_test(&arguments),
         Task::StoreClusters => stored_clusters::store_clusters(),
@@ -101,6 +103,13 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Returns only if cargo cannot be started.
+fn bench(words: &[String]) -> Result<(), String> {
+    let error =
+        cargo().args(["run", "--quiet", "--profile", "test", "--package", "weft-bench", "--"]).args(words).exec();
+    Err(format!("could not run cargo: {error}"))
 }
 
 fn fix() -> Result<(), String> {

@@ -223,6 +223,7 @@ impl TestRun {
 fn directory_of(package: &str) -> String {
     match package.trim_start_matches("weft-") {
         name @ ("tests" | "jepsen" | "xtask") => format!("{name}/"),
+        "bench" => "xtask/bench/".to_owned(),
         name => format!("crates/{name}/"),
     }
 }

@@ -1,10 +1,10 @@
 //! What programs take that make or walk a tree of small files.
 
 use super::runs::{Summary, cells, heads, order, ruled};
-use crate::command::capture;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
+use xtask::command::capture;
 
 /// Shell commands in a new directory, each with the number of copies of the tree that it handles. `$1` has the tree as an archive and as a repository.
 const PROGRAMS: [(&str, &str, usize); 3] = [

@@ -8,7 +8,6 @@ use super::Outcome;
 use super::fio::{JOBS, Job, Jobs};
 use super::runs::{self, Summary};
 use super::weft::DevCluster;
-use crate::command::capture;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::io;
@@ -16,6 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use xtask::command::capture;
 
 const BLOCK_BYTES: u64 = 4096;
 const BLOCK: [u8; BLOCK_BYTES as usize] = [7; BLOCK_BYTES as usize];

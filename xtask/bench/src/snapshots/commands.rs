@@ -2,12 +2,12 @@
 
 use super::peers::{Zfs, typed};
 use super::{Bench, Outcome, milliseconds_of};
-use crate::bench::cache::Cache;
-use crate::bench::ceph::Ceph;
-use crate::bench::runs::{self, Summary};
-use crate::command::capture;
+use crate::cache::Cache;
+use crate::ceph::Ceph;
+use crate::runs::{self, Summary};
 use std::fs::File;
 use std::process::Command;
+use xtask::command::capture;
 
 const ROWS: [&str; 4] = ["snapshot", "first write after it", "clone", "delete"];
 const FIRST_WRITES: u32 = 200;

@@ -6,11 +6,11 @@
 
 use super::fio::{JOBS, Jobs};
 use super::weft::DevCluster;
-use crate::command::capture;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::Command;
+use xtask::command::capture;
 
 /// The job whose time is split.
 pub const JOB: &str = "w4k-qd1";

@@ -5,11 +5,11 @@
 
 use super::cost::Processes;
 use super::network::Network;
-use crate::command::{attempt, capture};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use xtask::command::{attempt, capture};
 
 const ADDRESS: &str = "10.98.0.1";
 pub const PLAIN: &str = "peer";

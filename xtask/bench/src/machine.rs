@@ -1,9 +1,9 @@
 //! The machine that figures were measured on, in one line: they mean nothing without it.
 
 use super::fio::load_average;
-use crate::command::capture;
 use std::path::Path;
 use std::process::Command;
+use xtask::command::capture;
 
 pub fn describe(directory: &Path) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);

@@ -22,27 +22,27 @@ mod runs;
 mod scale;
 mod scratch;
 mod snapshots;
-// By its path, because a dependency on the tests would be compiled before every `cargo xtask`.
-#[path = "../../../tests/src/starter.rs"]
-mod starter;
 mod system;
 mod terabytes;
 mod thread_caps;
 mod trees;
 mod weft;
 
-use crate::command::{DIST, cargo, released_weft, run, target_directory};
-use crate::packages;
 use cache::Cache;
-use clap::{Args, ValueEnum};
+use clap::{Parser, ValueEnum};
 use network::Network;
 use opponents::Opponents;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use weft::DevCluster;
+use xtask::command::{DIST, cargo, released_weft, run, target_directory};
+use xtask::packages;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-#[derive(Args)]
+/// Measure a development cluster with fio, and a peer beside it
+#[derive(Parser)]
+#[command(name = "cargo xtask bench", bin_name = "cargo xtask bench")]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags of a command line")]
 pub struct BenchArguments {
     /// Measure these as well, in the same run, and print ratios; GlusterFS without TLS and with it
@@ -186,7 +186,13 @@ impl BenchArguments {
     }
 }
 
-pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
+fn main() -> ExitCode {
+    let Err(why) = run_bench(&BenchArguments::parse()) else { return ExitCode::SUCCESS };
+    eprintln!("bench: {why}");
+    ExitCode::FAILURE
+}
+
+fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     if arguments.metadata && arguments.peer.contains(&Peer::Ceph) {
         return Err("Ceph RBD has no files: leave it out of --metadata".to_owned());
     }

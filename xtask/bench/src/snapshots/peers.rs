@@ -3,12 +3,12 @@
 //! Guarantees: no pool that the machine has is touched, and all of this one is taken away when the value is dropped.
 
 use super::Outcome;
-use crate::bench::scratch::{Scratch, disk_bytes};
-use crate::command::{attempt, capture};
+use crate::scratch::{Scratch, disk_bytes};
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use xtask::command::{attempt, capture};
 
 const COPIES: [&str; 3] = ["0", "1", "2"];
 

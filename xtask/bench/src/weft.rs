@@ -2,8 +2,6 @@
 
 use super::cost::Processes;
 use super::network::Network;
-use super::starter;
-use crate::command::{attempt, capture};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -11,6 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
+use weft_tests::starter;
+use xtask::command::{attempt, capture};
 
 /// Twelve nodes may have to create their journals on one hard disk.
 const READY_PATIENCE: Duration = Duration::from_secs(900);

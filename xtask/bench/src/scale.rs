@@ -3,8 +3,6 @@
 use super::fio::Jobs;
 use super::runs::{Summary, ruled};
 use super::weft::DevCluster;
-use crate::command::{CHECKED, capture, cargo, run, target_directory};
-use crate::test_runner::ALL_FEATURES;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
@@ -12,6 +10,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
+use xtask::command::{CHECKED, capture, cargo, run, target_directory};
+use xtask::test_runner::ALL_FEATURES;
 
 const NODES: [u8; 2] = [3, 6];
 const IMAGES: [usize; 3] = [1, 4, 16];

@@ -7,11 +7,11 @@ use super::fio::{FILL, Job, Jobs};
 use super::image_jobs::JOURNALS_WRITTEN;
 use super::runs::ruled;
 use super::system::System;
-use crate::command::capture;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
+use xtask::command::capture;
 
 /// Longer than a node waits before a checkpoint, so that the reads find no block in a journal.
 const QUIET_FOR: Duration = Duration::from_secs(12);

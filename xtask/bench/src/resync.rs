@@ -6,7 +6,6 @@ use super::fio::{Guest, Image, Job, Jobs, for_seconds};
 use super::runs::{self, Summary, ruled};
 use super::system::System;
 use super::weft::DevCluster;
-use crate::command::capture;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use serde_json::Value;
@@ -15,6 +14,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
+use xtask::command::capture;
 
 /// Of the jobs, what feels it most: guests that wait for each answer, and one that does not.
 const BUSY: [&str; 3] = ["w4k-qd1", "r4k-qd1", "rw16k-qd16"];

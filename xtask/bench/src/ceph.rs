@@ -7,10 +7,10 @@ use super::cache::Cache;
 use super::machine::first_line;
 use super::network::Network;
 use super::scratch::{Scratch, disk_bytes};
-use crate::command::{attempt, capture};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use xtask::command::{attempt, capture};
 
 const COPIES: [&str; 3] = ["0", "1", "2"];
 const CLUSTER_ID: &str = "77656674-0000-4000-8000-000000000001";

@@ -4,8 +4,8 @@
 
 use super::peers::typed;
 use super::{Bench, Outcome};
-use crate::bench::runs::Summary;
-use crate::bench::scratch::Scratch;
+use crate::runs::Summary;
+use crate::scratch::Scratch;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;

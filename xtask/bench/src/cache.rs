@@ -1,10 +1,10 @@
 //! The page cache during a job: left as it is, or emptied and kept empty.
 
-use crate::command::attempt;
 use serde::Serialize;
 use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
+use xtask::command::attempt;
 
 /// In so long, 30,000 reads of 4 KiB bring back 4 % of 3 GiB.
 const DROP_EVERY: Duration = Duration::from_secs(1);

@@ -10,8 +10,8 @@ use super::runs::order;
 use super::system::System;
 use super::thread_caps::ThreadCaps;
 use super::weft::DevCluster;
-use crate::command::{attempt, capture};
 use std::path::{Path, PathBuf};
+use xtask::command::{attempt, capture};
 
 /// Of each image.
 pub const SIZE: &str = "64M";

@@ -3,10 +3,10 @@
 use super::ceph::Ceph;
 use super::cost::Cost;
 use super::runs::Summary;
-use crate::command::capture;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use xtask::command::capture;
 
 /// One job: what it does, and what design 10 asks of it relative to the peer.
 pub struct Job {

@@ -1,8 +1,8 @@
 //! A network namespace for a second storage system on this machine, so that neither meets the other's addresses.
 
-use crate::command::{attempt, capture};
 use std::path::Path;
 use std::process::Command;
+use xtask::command::{attempt, capture};
 
 pub struct Network {
     name: &'static str,
