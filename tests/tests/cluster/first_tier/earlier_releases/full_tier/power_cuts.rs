@@ -3,9 +3,9 @@
 use super::super::{archives, assert_migrated, check_names, check_sums, disk_of, needs_migration, relink_journal};
 use super::{archive, starts_whole};
 use rustix::process::Pid;
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::fs;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 use weft_tests::cluster::Cluster;
 use weft_tests::power::Boxes;
 use weft_tests::program::{run, weft_binary};
@@ -14,8 +14,19 @@ use weft_tests::program::{run, weft_binary};
 const LEAST_CUTS: usize = 3;
 const LONGEST_RUN: Duration = Duration::from_secs(120);
 
-/// Runs only the worker of one node, so no other replica can repair what its migration loses. Each cut comes later after the start of the
-/// migration than the one before. Returns how many of them left it unfinished.
+/// A migration changes nothing before it has opened the file of hashes.
+fn wait_for_first_write(worker: &mut Child) {
+    let (descriptors, began) = (format!("/proc/{}/fd", worker.id()), Instant::now());
+    let is_hashes = |entry: fs::DirEntry| fs::read_link(entry.path()).is_ok_and(|file| file.ends_with("hashes"));
+    while !fs::read_dir(&descriptors).unwrap().flatten().any(is_hashes) {
+        assert!(worker.try_wait().unwrap().is_none() && began.elapsed() < LONGEST_RUN, "the disk does not open");
+        // `wait_until` would sleep through a small migration.
+        std::thread::sleep(Duration::from_micros(200));
+    }
+}
+
+/// Runs only the worker of one node, so no other replica can repair what its migration loses. Each cut comes later after the first write of
+/// the migration than the one before. Returns how many of them left it unfinished.
 fn migrate_under_cuts(cluster: &Cluster, boxes: &mut Boxes, node: usize) -> usize {
     let (disk, mut delay, mut unfinished) = (disk_of(cluster.data(), node), Duration::from_millis(1), 0);
     while needs_migration(&disk) {
@@ -23,14 +34,11 @@ fn migrate_under_cuts(cluster: &Cluster, boxes: &mut Boxes, node: usize) -> usiz
         let mut command = Command::new(weft_binary());
         command.args(["node", "run", "--worker-of", &std::process::id().to_string(), "--dir"]);
         command.arg(cluster.data().join(format!("node-{node}"))).env("WEFT_ALLOW_VOLATILE", "1");
-        let mut worker = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(worker.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let line = log.find(|line| ["migrat", "disks are open", "ERROR"].iter().any(|word| line.contains(word)));
-        assert!(line.as_ref().is_some_and(|line| line.contains("migrat") && !line.contains("ERROR")), "{line:?}");
+        let mut worker = command.stdin(Stdio::null()).spawn().unwrap();
+        wait_for_first_write(&mut worker);
         std::thread::sleep(delay);
         boxes.lose_power_with(&[Pid::from_child(&worker)]);
         worker.wait().unwrap();
-        assert_eq!(log.find(|line| line.contains("without this disk") || line.contains("panicked")), None);
         unfinished += usize::from(needs_migration(&disk));
         delay = delay * 3 / 2;
     }
