@@ -65,7 +65,7 @@ pub trait StoreView {
     fn takes_rewrites(&self) -> bool;
     /// At most so many chunks from this one on, in order, of which hashes may be lost. Cheap when there is none.
     fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId>;
-    /// At most so many chunks from this one on, in order, with their versions. A chunk that has lost its trailer has none.
+    /// At most so many chunks from this one on, in order, with their versions. A chunk that has lost its hashes may have none.
     fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)>;
     /// The latest truncate generation that the group knows of the object, by a cut or by a write. `None` when it holds
     /// nothing of it.

@@ -1,4 +1,4 @@
-//! When a member takes no part in its group, because its disk has lost what it knew of a chunk (decision 0024).
+//! When a member takes no part in its group, because its disk has lost what it knew of a chunk (decision 0059).
 //! From disk format 5 and feature level 26 on, `lost_hashes` takes the place of that.
 //!
 //! Nothing tells what the blocks of such a chunk have to be, so no repair of a block may believe another member. A resync

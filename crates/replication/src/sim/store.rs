@@ -67,7 +67,7 @@ pub struct ModelStore {
     uncommitted_bytes: usize,
     pub most_uncommitted_bytes: usize,
     pub credits: u64,
-    /// The journal is full with so much that is not in chunk files.
+    /// The journal is full with so much that is not checkpointed.
     pub journal_bytes: Option<usize>,
     /// Its checkpoints do not get on.
     pub checkpoints_hang: bool,
@@ -77,10 +77,10 @@ pub struct ModelStore {
     pub capacity_blocks: Option<u64>,
     pub bad: BTreeSet<(ChunkId, u16)>,
     /// Nothing is known of bad blocks but that they are bad.
-    pub trailers_are_lost: bool,
+    pub bad_blocks_lack_hashes: bool,
     /// Of these chunks nothing is known that the journal does not tell.
-    pub lost_trailers: BTreeSet<ChunkId>,
-    /// With disk format 5: the blocks whose hashes are lost. `None` for the earlier formats.
+    pub unknown_chunks: BTreeSet<ChunkId>,
+    /// The blocks whose hashes are lost. `None`: the store takes no rewrites.
     pub lost_hashes: Option<BTreeSet<(ChunkId, u16)>>,
     /// The hashes of these chunks are not in memory.
     pub cold: BTreeSet<ChunkId>,
@@ -94,7 +94,7 @@ impl ModelStore {
     fn push(&mut self, record: Record) {
         self.state.apply(&record);
         let chunks = &self.state.chunks;
-        self.lost_trailers.retain(|chunk| chunks.contains_key(chunk));
+        self.unknown_chunks.retain(|chunk| chunks.contains_key(chunk));
         if let (Some(lost), Record::Append(entry)) = (&mut self.lost_hashes, &record) {
             let written = crate::scope::Scope::of(&entry.header.effect);
             let block_of = |chunk, block| crate::scope::Scope::Blocks(chunk, BlockRange::new(BlockIndex(block), 1));
@@ -275,10 +275,10 @@ impl ModelStore {
         let mut bad = Vec::new();
         for (at, block) in range.blocks().enumerate() {
             let held = self.state.chunks.get(&chunk).and_then(|c| c.blocks.get(&block.0));
-            if self.lost_trailers.contains(&chunk) || self.has_lost_hash(chunk, block.0) {
+            if self.unknown_chunks.contains(&chunk) || self.has_lost_hash(chunk, block.0) {
                 bad.push(BadBlock { object: chunk.object, block, expected: None });
             } else if self.bad.contains(&(chunk, block.0)) {
-                let hash = held.map(|(_, hash)| *hash).filter(|_| !self.trailers_are_lost);
+                let hash = held.map(|(_, hash)| *hash).filter(|_| !self.bad_blocks_lack_hashes);
                 bad.push(BadBlock { object: chunk.object, block, expected: hash });
             } else if let Some((data, _)) = held {
                 bytes[at * BLOCK_SIZE..(at + 1) * BLOCK_SIZE].copy_from_slice(data);
@@ -520,7 +520,7 @@ impl StoreView for ModelStore {
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
         assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk)?;
-        if self.lost_trailers.contains(&chunk) {
+        if self.unknown_chunks.contains(&chunk) {
             return Some(ChunkDigest::all_unknown(held.end_bytes, held.generation));
         }
         let stored = |block: u16| BlockState::decode(held.blocks.get(&block).map(|(_, hash)| *hash));
@@ -529,7 +529,7 @@ impl StoreView for ModelStore {
     }
 
     fn is_damaged(&self) -> bool {
-        self.lost_trailers.iter().any(|chunk| self.has_chunk(*chunk))
+        self.unknown_chunks.iter().any(|chunk| self.has_chunk(*chunk))
     }
 
     fn takes_rewrites(&self) -> bool {

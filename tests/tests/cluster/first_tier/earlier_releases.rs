@@ -261,7 +261,7 @@ mod second_tier {
     use super::*;
 
     #[test]
-    fn what_every_later_release_has_stored_opens_whole() {
+    fn the_other_stored_disks_of_formats_2_to_4_open_whole() {
         let formats = open_archives(|name| !name.contains(FIRST_RELEASE));
         assert!((3..weft_store::FORMAT_VERSION).all(|format| formats.contains(&format)), "a format has no archive");
     }

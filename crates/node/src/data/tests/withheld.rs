@@ -247,7 +247,7 @@ fn a_writer_that_hangs_holds_up_its_replicas_and_what_waits_for_it_is_bounded() 
 }
 
 #[test]
-fn a_trailer_that_is_not_in_memory_is_read_by_another_thread() {
+fn hashes_that_are_not_in_memory_are_read_by_another_thread() {
     let (ticket, chunk) = (ReadTicket(1), ChunkId { object: ObjectId(1), index: ChunkIndex(0) });
     let stat = || Action::ReadObject { ticket, object: chunk.object, lineage: Lineage::default() };
     let seek = || Action::ReadPresence { ticket, chunk };

@@ -10,15 +10,15 @@ fn store_a_block(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Neither the journal nor the file of the first chunk tells its hashes any more.
-fn lose_trailers(world: &mut World, node: NodeId) {
+/// Neither the journal nor the disk tells the hashes of the first chunk any more.
+fn lose_all_hashes(world: &mut World, node: NodeId) {
     let store = &mut world.nodes.get_mut(&node).unwrap().store;
     store.trim();
-    store.lost_trailers.insert(chunk(0));
+    store.unknown_chunks.insert(chunk(0));
 }
 
 fn is_copied_to(world: &mut World, node: NodeId, within_ms: u64) -> Result<(), String> {
-    let whole = |w: &World| in_sync(w, node) && w.nodes[&node].store.lost_trailers.is_empty();
+    let whole = |w: &World| in_sync(w, node) && w.nodes[&node].store.unknown_chunks.is_empty();
     holds("it is copied to", world.run_until(within_ms, whole))
 }
 
@@ -28,7 +28,7 @@ fn repair_from_stale() {
         |mutant| {
             let mut world = serving(3, 3, mutant);
             stale_c(&mut world, 1)?;
-            // C syncs, and its old block verifies. A's is bad, trailer and all; B, which has a good one, says nothing.
+            // C syncs, and its old block verifies. A's is bad, hash and all; B, which has a good one, says nothing.
             world.lose = Some(Box::new(|e| match &e.message {
                 Message::ChunkHashed { .. } => true,
                 Message::FetchedBlocks { .. } => e.from == disk(B),
@@ -39,7 +39,7 @@ fn repair_from_stale() {
             world.run_ms(200);
             let store = &mut world.nodes.get_mut(&A).unwrap().store;
             store.bad.insert((chunk(0), 0));
-            store.trailers_are_lost = true;
+            store.bad_blocks_lack_hashes = true;
             let got = ask(&mut world, read_of(T, (0, 0)), 5000);
             let ask_again = DataError::NotServing { reason: weft_types::error::NotServing::Overloaded };
             expect("C is not asked, and B may have it", got, Some(Err(ask_again)))?;
@@ -98,16 +98,16 @@ fn a_block_is_lost_when_every_member_that_lives_says_so() {
 }
 
 /// A disk has lost what it knew of a chunk, as its next process finds. While it leads nobody can read the chunk, and no repair of a
-/// block may believe another member, so another one leads; whichever it is, it leaves the set and is copied to (decision 0024).
+/// block may believe another member, so another one leads; whichever it is, it leaves the set and is copied to (decision 0059).
 #[test]
-fn a_member_that_has_lost_its_trailers_is_copied_to() {
+fn a_member_that_has_lost_its_hashes_is_copied_to() {
     certify(
         |mutant| {
             for node in [A, B] {
                 let mut world = serving(3, 3, mutant);
                 store_a_block(&mut world)?;
                 world.crash(node);
-                lose_trailers(&mut world, node);
+                lose_all_hashes(&mut world, node);
                 world.start(node, true);
                 is_copied_to(&mut world, node, 15_000)?;
                 expect("it is read", value_at(&mut world, (0, 0))?, 5)?;
@@ -132,7 +132,7 @@ fn who_withdraws_says_so() {
             for writes in [false, true] {
                 let mut world = serving(3, 3, mutant);
                 store_a_block(&mut world)?;
-                lose_trailers(&mut world, B);
+                lose_all_hashes(&mut world, B);
                 if writes {
                     let written = ask(&mut world, write_of(S, 2, 0, (1, 0), 6), 1000);
                     expect("a write meanwhile", written, Some(Ok(Reply::Written)))?;
@@ -146,7 +146,7 @@ fn who_withdraws_says_so() {
     );
 }
 
-/// Simulator, seed 592: a primary opens a chunk's file again and finds its trailers lost. Others have the block, and one of them leads
+/// Simulator, seed 592: a primary finds the hashes of a chunk lost. Others have the block, and one of them leads
 /// soon.
 #[test]
 fn who_gives_way_says_of_no_block_that_it_is_lost() {
@@ -154,7 +154,7 @@ fn who_gives_way_says_of_no_block_that_it_is_lost() {
         |mutant| {
             let mut world = serving(3, 3, mutant);
             store_a_block(&mut world)?;
-            lose_trailers(&mut world, A);
+            lose_all_hashes(&mut world, A);
             // A write of a part reads the rest of its block.
             for request in [read_of(T, (0, 0)), write_bytes(S, 2, 0, (0, 0), 512, 6)] {
                 for _ in 0..60 {
@@ -174,7 +174,7 @@ fn who_gives_way_says_of_no_block_that_it_is_lost() {
 
 /// The others are not enough for writes to go on, so it stays, and serves what it has.
 #[test]
-fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
+fn a_member_that_has_lost_its_hashes_stays_while_it_is_needed() {
     certify(
         |mutant| {
             let mut world = serving(3, 3, mutant);
@@ -185,7 +185,7 @@ fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
             world.crash(C);
             holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
             world.crash(A);
-            lose_trailers(&mut world, A);
+            lose_all_hashes(&mut world, A);
             world.start(A, true);
             // The write that is answered is on two disks.
             let still = |w: &World| w.meta.record.member(disk(A)).is_some_and(weft_types::Member::is_level);
@@ -244,7 +244,7 @@ fn a_primary_that_has_to_stay_lets_another_member_serve_what_it_has_lost() {
                 world.crash(C);
                 holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
                 store_a_block(&mut world)?;
-                lose_trailers(&mut world, A);
+                lose_all_hashes(&mut world, A);
                 insist(&mut world, &request)?;
                 expect("what is read", value_at(&mut world, (0, 0))?, 5)?;
                 holds("A stays in the set", in_sync(&world, A))?;
@@ -263,7 +263,7 @@ fn a_primary_that_cannot_copy_a_chunk_lets_another_member_do_it() {
             world.crash(C);
             holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
             store_a_block(&mut world)?;
-            lose_trailers(&mut world, A);
+            lose_all_hashes(&mut world, A);
             world.start(C, true);
             holds("C is copied to", world.run_until(30_000, |w| in_sync(w, C)))?;
             expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
@@ -273,9 +273,9 @@ fn a_primary_that_cannot_copy_a_chunk_lets_another_member_do_it() {
     );
 }
 
-/// A disk that loses a write in silence has an old block, and an old trailer that says it is good.
+/// A disk that loses a write in silence has an old block, and an old hash that says it is good.
 #[test]
-fn a_block_is_repaired_with_nothing_but_what_its_own_trailer_names() {
+fn a_block_is_repaired_with_nothing_but_what_its_own_hash_names() {
     certify(
         |mutant| {
             let mut world = serving(3, 3, mutant);
