@@ -1,12 +1,12 @@
 //! A local read whose blocks are in the page cache, on whichever thread carries it out.
 
-use super::chunk_file::ChunkFile;
+use super::slot_file::SlotFile;
 use crate::core::{Event, LocalRead};
 use bytes::Bytes;
 use std::sync::Arc;
 
 /// `None` unless all files are open and all blocks are in the page cache. `files` has one for each run.
-pub(super) fn read_cached<F: AsRef<ChunkFile>>(
+pub(super) fn read_cached<F: AsRef<SlotFile>>(
     read: &LocalRead,
     files: impl Iterator<Item = Option<F>>,
 ) -> Option<Bytes> {
@@ -27,7 +27,7 @@ pub(super) fn hashed(read: &LocalRead, bytes: Bytes) -> Event {
 /// For a copy thread. It comes back with its files, because the last close of one may wait for the disk.
 pub struct CachedRead {
     pub(super) read: LocalRead,
-    pub(super) files: Vec<Arc<ChunkFile>>,
+    pub(super) files: Vec<Arc<SlotFile>>,
     pub(super) ended: Option<Event>,
 }
 

@@ -4,20 +4,20 @@
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
 
 mod cached;
-mod chunk_file;
 mod inbox;
 mod readers;
 mod receiving;
 mod ring;
+mod slot_file;
 
 use super::network::Network;
 use crate::core::{Event, LocalRead};
 use bytes::Bytes;
 pub use cached::CachedRead;
-use chunk_file::ChunkFile;
 use readers::Readers;
 use ring::{EndedRead, RingJob, RingReader};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use slot_file::SlotFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -55,7 +55,7 @@ pub enum Begun {
 
 /// Reads that need the same file wait for one open.
 struct Slot {
-    file: OnceCell<Option<Arc<ChunkFile>>>,
+    file: OnceCell<Option<Arc<SlotFile>>>,
     created: Instant,
 }
 
@@ -69,11 +69,11 @@ struct LocalDisk {
 }
 
 impl LocalDisk {
-    fn file(&self, chunk: ChunkId) -> Option<Arc<ChunkFile>> {
+    fn file(&self, chunk: ChunkId) -> Option<Arc<SlotFile>> {
         self.slots.borrow().get(&chunk)?.file.get()?.clone()
     }
 
-    fn files<'r>(&'r self, read: &'r LocalRead) -> impl Iterator<Item = Option<Arc<ChunkFile>>> + 'r {
+    fn files<'r>(&'r self, read: &'r LocalRead) -> impl Iterator<Item = Option<Arc<SlotFile>>> + 'r {
         read.runs.iter().map(|(_, chunk)| self.file(*chunk))
     }
 
@@ -226,13 +226,13 @@ impl LocalReplicas {
         Some(slot)
     }
 
-    async fn open(&self, disk: &Rc<LocalDisk>, read: &LocalRead, chunk: ChunkId) -> Option<Arc<ChunkFile>> {
+    async fn open(&self, disk: &Rc<LocalDisk>, read: &LocalRead, chunk: ChunkId) -> Option<Arc<SlotFile>> {
         let _permit = self.opens.acquire().await.ok()?;
         let opened = receiving::ask_for_file(&*self.network, self.session, read, chunk).await.and_then(|passed| {
             if !disk.is_watched.replace(true) {
                 weft_transport::spawn_local(Rc::clone(disk).watch(passed.release));
             }
-            ChunkFile::new(passed.file, passed.place.offset_bytes, passed.place.length_bytes)
+            SlotFile::new(passed.file, passed.place.offset_bytes, passed.place.length_bytes)
         });
         if let Err(error) = &opened {
             tracing::debug!(%chunk, %error, "the local node passed no file");

@@ -3,7 +3,7 @@
 //! A thread starts all queued reads before it waits for the first, so a few threads keep a deep queue at the device. Guarantees: the session's
 //! thread never waits here; threads and queue are bounded, also while the disk hangs.
 
-use super::chunk_file::ChunkFile;
+use super::slot_file::SlotFile;
 use crate::core::{Event, LocalRead};
 use crate::shell::pool::{Pool, Queue, Taken};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const MOST_THREADS: usize = 4;
 struct Job {
     read: LocalRead,
     /// One for each run.
-    files: Vec<Arc<ChunkFile>>,
+    files: Vec<Arc<SlotFile>>,
     done: oneshot::Sender<Event>,
 }
 
@@ -38,7 +38,7 @@ impl Job {
 #[derive(Default)]
 struct Waiting {
     jobs: Vec<Job>,
-    to_close: Vec<Arc<ChunkFile>>,
+    to_close: Vec<Arc<SlotFile>>,
 }
 
 impl Waiting {
@@ -73,7 +73,7 @@ impl Default for Readers {
 
 impl Readers {
     /// `None` after an error, and when the queue is full.
-    pub async fn read(&self, read: LocalRead, files: Vec<Arc<ChunkFile>>) -> Option<Event> {
+    pub async fn read(&self, read: LocalRead, files: Vec<Arc<SlotFile>>) -> Option<Event> {
         let (done, ended) = oneshot::channel();
         // Without a thread the read is late, and goes to the primary.
         self.0.add(|queue| {
@@ -84,7 +84,7 @@ impl Readers {
         ended.await.ok()
     }
 
-    pub fn close(&self, file: Arc<ChunkFile>) {
+    pub fn close(&self, file: Arc<SlotFile>) {
         self.0.add(|queue| queue.to_close.push(file));
     }
 

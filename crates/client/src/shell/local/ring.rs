@@ -3,7 +3,7 @@
 //! Even a submission can wait for a hung disk, so the ring is not on the session's thread. Guarantees: that thread never waits here; queue
 //! and reads in flight are bounded; buffers and files outlive the kernel's use of them.
 
-use super::chunk_file::ChunkFile;
+use super::slot_file::SlotFile;
 use crate::core::Ticket;
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
@@ -27,7 +27,7 @@ pub type EndedRead = (Ticket, Option<Bytes>);
 
 pub struct RingJob {
     pub ticket: Ticket,
-    pub file: Arc<ChunkFile>,
+    pub file: Arc<SlotFile>,
     pub run: BlockRange,
 }
 
@@ -166,7 +166,7 @@ mod tests {
         (0..BLOCKS).for_each(|number| file.write_all(&block(number)).unwrap());
         file.sync_all().unwrap();
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-        let file = Arc::new(ChunkFile::new(file.into(), 1 << 16, u64::from(BLOCKS) * BLOCK_SIZE as u64).unwrap());
+        let file = Arc::new(SlotFile::new(file.into(), 1 << 16, u64::from(BLOCKS) * BLOCK_SIZE as u64).unwrap());
         for number in (0..=BLOCKS).rev() {
             let run = BlockRange::new(BlockIndex(number), 1);
             assert!(ring.submit(RingJob { ticket: Ticket(number.into()), file: Arc::clone(&file), run }));

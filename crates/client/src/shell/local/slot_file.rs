@@ -17,7 +17,7 @@ use weft_types::{BLOCK_SIZE, BlockRange};
 const MOST_BLOCKS: usize = MAX_IO_BYTES / BLOCK_SIZE + 1;
 const READ_AHEAD_BLOCKS: u32 = 64;
 
-pub struct ChunkFile {
+pub struct SlotFile {
     file: File,
     start_bytes: u64,
     /// The address of a mapping of the chunk. Nothing is ever read through it.
@@ -27,7 +27,7 @@ pub struct ChunkFile {
     next_block: AtomicU32,
 }
 
-impl ChunkFile {
+impl SlotFile {
     pub fn new(file: OwnedFd, start_bytes: u64, length_bytes: u64) -> io::Result<Self> {
         let file = File::from(file);
         let (length_bytes, start) = (length_bytes as usize, start_bytes.try_into().map_err(io::Error::other)?);
@@ -94,7 +94,7 @@ impl ChunkFile {
     }
 }
 
-impl Drop for ChunkFile {
+impl Drop for SlotFile {
     fn drop(&mut self) {
         // SAFETY: this is the mapping that `new` made, and nothing refers to its memory.
         unsafe { libc::munmap(self.mapping as *mut libc::c_void, self.length_bytes) };
