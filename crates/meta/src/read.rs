@@ -18,7 +18,6 @@ use crate::records::{
     SessionState, SizeRecovery, Succession, TokenRecord, VolumeUsageRecord,
 };
 use crate::recovery;
-use crate::replay;
 use crate::view::{Key, StateError, Value, View};
 use std::collections::BTreeSet;
 use weft_proto::admin::{IdentitySummary, SessionSummary, TokenSummary, VolumeSummary};
@@ -26,6 +25,7 @@ use weft_proto::namespace::Notice;
 use weft_types::access::ListedMember;
 use weft_types::limits::{
     KEY_LIFE_HOURS, MAX_DEBTS_LISTED, MAX_KEEPERS_LISTED, MAX_NOTICES_PER_ANSWER, MAX_RECLAIMS_LISTED,
+    REPLACED_KEY_GRACE_HOURS,
 };
 use weft_types::map::{ClusterMap, LiveSession, Recovery, VolumeRecord};
 use weft_types::{
@@ -197,14 +197,13 @@ pub fn identities(view: &dyn View) -> Result<Vec<IdentitySummary>, StateError> {
     // Those of nodes are their affair.
     records.retain(|record| !record.member.starts_with("node-"));
     records.sort_unstable_by(|a, b| (&a.member, b.heard_hour, a.key).cmp(&(&b.member, a.heard_hour, b.key)));
-    let has_grace = feature_level(view)? >= replay::LONG_HISTORY;
-    let grace_hours = if has_grace { weft_types::limits::REPLACED_KEY_GRACE_HOURS } else { 0 };
     let summary = |record: IdentityRecord| {
         let unheard_hours = hour.saturating_sub(record.heard_hour);
         let succession: Option<Succession> = fetch(view, &keys::succession(record.key))?;
         let replaced = succession.filter(|succession| succession.next.is_some());
         let over_hours = replaced.map_or(unheard_hours, |replaced| hour.saturating_sub(replaced.made_hour));
-        let hours_left = KEY_LIFE_HOURS.saturating_sub(over_hours).max(grace_hours.saturating_sub(unheard_hours));
+        let hours_left =
+            KEY_LIFE_HOURS.saturating_sub(over_hours).max(REPLACED_KEY_GRACE_HOURS.saturating_sub(unheard_hours));
         Ok(IdentitySummary { member: record.member, key: record.key, rights: record.rights, unheard_hours, hours_left })
     };
     records.into_iter().map(summary).collect()

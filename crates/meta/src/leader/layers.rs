@@ -5,11 +5,8 @@ use super::nodes::NodeLeases;
 use super::proposals::{Proposer, Topic};
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
-use crate::replay;
 use std::collections::BTreeMap;
-use weft_types::limits::{
-    HOLD_LIMIT, PROPOSE_RETRY, PRUNE_AGAIN, PRUNE_WRITTEN, PRUNE_WRITTEN_WHEN_SHORT, PURGE_PAUSE,
-};
+use weft_types::limits::{HOLD_LIMIT, PRUNE_AGAIN, PRUNE_WRITTEN, PRUNE_WRITTEN_WHEN_SHORT, PURGE_PAUSE};
 use weft_types::map::VolumeState;
 use weft_types::{BootTime, HoldId, VolumeId};
 
@@ -28,8 +25,7 @@ impl LayerWatch {
             let since = *self.held_since.entry((volume, hold)).or_insert(now);
             if now.since(since) >= HOLD_LIMIT && !planted(Mutant::HoldForEver) {
                 // Each one copies a step of a snapshot whose client has stopped after the seal of the open files.
-                let pause = if facts.features >= replay::PROGRAMS { PURGE_PAUSE } else { PROPOSE_RETRY };
-                propose.propose_every(pause, Topic::Hold(hold), Command::EndHold { volume, hold });
+                propose.propose_every(PURGE_PAUSE, Topic::Hold(hold), Command::EndHold { volume, hold });
             }
         }
         let active = facts.map.volumes.iter().filter(|volume| volume.state == VolumeState::Active);
@@ -40,7 +36,7 @@ impl LayerWatch {
             self.pruned = Some(now);
             propose.propose(Topic::PruneAgain, Command::PruneAgain);
         }
-        if !to_prune_again.is_empty() && facts.features >= replay::BOUNDED_LAYERS {
+        if !to_prune_again.is_empty() {
             let waited = now.since(*self.pruned_written.get_or_insert(now));
             let is_short = || {
                 let mut disks = facts.map.disks.iter();

@@ -8,7 +8,6 @@ use super::proposals::Proposer;
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::trash::Shortage;
-use crate::replay;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_types::fullness::{Fullness, used_percent};
@@ -66,10 +65,6 @@ fn fullest(volume: VolumeId, facts: &Facts, nodes: &NodeLeases) -> Option<DiskId
     of_volume.min_by_key(|(_, free_bytes)| *free_bytes).map(|(disk, _)| disk.id)
 }
 
-fn purge(trash: &TrashFact, wanted_bytes: u64) -> LeaderAction {
-    LeaderAction::Propose(Command::PurgeTrash { volume: trash.volume, oldest: trash.oldest, wanted_bytes })
-}
-
 impl TrashWatch {
     pub fn want_space(&mut self, volume: VolumeId, facts: &Facts, nodes: &NodeLeases, now: BootTime) {
         self.wanted.extend(fullest(volume, facts, nodes).map(|disk| (disk, now)));
@@ -90,15 +85,15 @@ impl TrashWatch {
             let pause = Duration::from_secs((trash.keep_seconds / 10).clamp(1, LONGEST_LOOK_SECONDS));
             if self.looked.get(&trash.volume).is_none_or(|(at, seen)| seen != trash || now.since(*at) >= pause) {
                 self.looked.insert(trash.volume, (now, *trash));
-                propose.act(purge(trash, 0));
+                let purge = Command::PurgeTrash { volume: trash.volume, oldest: trash.oldest, wanted_bytes: 0 };
+                propose.act(LeaderAction::Propose(purge));
             }
         }
         self.follow_step(facts, nodes, now);
         let is_wanted = |disk: &DiskRecord| self.wanted.get(&disk.id).is_some_and(|at| now.since(*at) < URGENT_PAUSE);
-        let measures = facts.features >= replay::LONG_HISTORY;
         let shortage = |disk: &DiskRecord, free_bytes| {
             let is_nearly_full = Fullness::of(used_percent(disk.capacity_bytes, free_bytes)) > Fullness::Filling;
-            if is_nearly_full || is_wanted(disk) || !measures { Shortage::Acute } else { Shortage::Filling }
+            if is_nearly_full || is_wanted(disk) { Shortage::Acute } else { Shortage::Filling }
         };
         let is_due = |(disk, free_bytes): &(&DiskRecord, u64)| {
             // The last step may have spared everything.
@@ -122,7 +117,7 @@ impl TrashWatch {
             let lacking_bytes = (disk.capacity_bytes / FREE_PARTS).saturating_sub(free_bytes);
             let bytes = if shortage == Shortage::Acute { least_bytes.max(lacking_bytes) } else { least_bytes };
             let wanted = SpaceWanted { volume: trash.volume, disk: disk.id, bytes, shortage };
-            propose.act(if measures { LeaderAction::FreeSpace(wanted) } else { purge(trash, least_bytes) });
+            propose.act(LeaderAction::FreeSpace(wanted));
         }
     }
 

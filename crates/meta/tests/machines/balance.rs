@@ -318,7 +318,7 @@ pub(super) fn two_replicas_in_one_box_count_as_one() -> Outcome {
 }
 
 pub(super) fn two_replicas_in_one_box_part() -> Outcome {
-    for level in [FeatureLevel::NAME_LEASES, FeatureLevel::KNOWN] {
+    for level in [FeatureLevel(replay::COPIES_BY_BOX.0 - 1), FeatureLevel::KNOWN] {
         let (mut w, [dead, _]) = with_two_replicas_in_one_box(level);
         w.run(Command::SetBalancing(weft_meta::records::Balancing::Off));
         w.restart(dead, true);

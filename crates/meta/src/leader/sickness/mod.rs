@@ -21,7 +21,6 @@ use crate::command::Command;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use crate::quarantine::wait_of;
-use crate::replay;
 use disks::DiskWatch;
 use exclusion::{Stages, Standing};
 use links::LinkWatch;
@@ -179,9 +178,7 @@ impl Sickness {
         for outages in facts.outages.iter().filter(|outages| !outages.lapsed_at_seconds.is_empty()) {
             let node = outages.node;
             if self.is_overloaded(now) {
-                if facts.features >= replay::SAFEGUARDS {
-                    propose.propose(Topic::ExcuseLapses(node), Command::ExcuseLapses { node });
-                }
+                propose.propose(Topic::ExcuseLapses(node), Command::ExcuseLapses { node });
             } else if outages.awaits_quarantine && lapses::stands_out(facts, outages) {
                 impose(Suspect::Node(node), Symptom::Flapping, QuarantineStage::Excluded, propose);
             }
