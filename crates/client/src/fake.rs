@@ -18,15 +18,15 @@ use weft_meta::records::SizeRecovery;
 use weft_meta::{Command, CommandReply, MemoryView, Stamped, apply, namespace, read};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, LockSummary};
 use weft_proto::control::{ControlReply, ControlRequest, Readers, RegisterDisk, RegisterNode, ToldSize};
-use weft_proto::data::{Contents, DataReply, DataRequest};
+use weft_proto::data::{ChunkList, Contents, DataReply, DataRequest, Standing};
 use weft_proto::namespace::{NamespaceReply, Notice, Query, SizeKnowledge};
 use weft_types::access::Access;
 use weft_types::checksum::block_hash;
 use weft_types::error::NotServing;
 use weft_types::{
-    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, ClusterId, DataError, DiskId,
-    ErrorKind, Incarnation, InodeNumber, LossGeneration, MapVersion, NodeId, ObjectId, OperationId, Origin, PgId,
-    PresentBlocks, SessionId, SessionOwner, StartId, Timestamp, TruncateGeneration, VolumeId,
+    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, ClusterId, DataError, DiskId, Epoch,
+    ErrorKind, Incarnation, InodeNumber, LogPosition, LossGeneration, MapVersion, NodeId, ObjectId, OperationId,
+    Origin, PgId, PresentBlocks, Sequence, SessionId, SessionOwner, StartId, Timestamp, TruncateGeneration, VolumeId,
 };
 
 const DISK_BYTES: u64 = 100 << 30;
@@ -59,6 +59,7 @@ struct Group {
     /// Operations that were done and may be asked for again.
     done: BTreeMap<SessionId, BTreeSet<OperationId>>,
     low_water: BTreeMap<SessionId, OperationId>,
+    log_end: Sequence,
     unflushed: bool,
     loss_generation: LossGeneration,
 }
@@ -466,7 +467,6 @@ impl State {
             | DataRequest::Scrub(_)
             | DataRequest::Table(_)
             | DataRequest::Allocation { .. }
-            | DataRequest::ListChunks(_)
             | DataRequest::OpenChunk(_)
             | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),
@@ -475,7 +475,7 @@ impl State {
                 live(write.origin.session)?;
                 assert!(write.map_version <= version, "a client cannot know a newer map");
                 if !self.begin(write.pg, write.origin)? {
-                    return Ok((DataReply::Written, empty));
+                    return Ok((self.placed(write.pg), empty));
                 }
                 if self.faults.no_space || self.faults.full_chunks.contains(&write.chunk.index) {
                     return Err(DataError::NoSpace);
@@ -490,7 +490,7 @@ impl State {
                 }
                 self.put(write.chunk, write.offset_bytes, payload);
                 self.end(write.pg, write.origin, write.ack);
-                Ok((DataReply::Written, empty))
+                Ok((self.placed(write.pg), empty))
             }
             DataRequest::Read(read) => {
                 lead(read.pg)?;
@@ -521,7 +521,7 @@ impl State {
                     self.discard(discard.chunk, discard.offset_bytes, discard.length_bytes);
                     self.end(discard.pg, discard.origin, discard.ack);
                 }
-                Ok((DataReply::Done, empty))
+                Ok((self.placed(discard.pg), empty))
             }
             DataRequest::Fill(fill) => {
                 lead(fill.pg)?;
@@ -546,7 +546,7 @@ impl State {
                     self.end(fill.pg, fill.origin, fill.ack);
                     self.counts.fills += 1;
                 }
-                Ok((DataReply::Done, empty))
+                Ok((self.placed(fill.pg), empty))
             }
             DataRequest::Truncate(truncate) => {
                 lead(truncate.pg)?;
@@ -576,6 +576,19 @@ impl State {
                 let ends = self.ends(*object).filter(|(index, _)| in_group(*index));
                 let (count, end_bytes) = ends.fold((0u64, 0u64), |(count, end), (_, at)| (count + 1, end.max(at)));
                 Ok((DataReply::ObjectExtent { end_bytes, allocated_bytes: count * BLOCK_SIZE as u64 }, empty))
+            }
+            DataRequest::ListChunks(list) => {
+                lead(list.pg)?;
+                let (object, pg_count) = (list.from.object, self.map(None).volumes[0].pg_count);
+                let is_listed = |index: &ChunkIndex| {
+                    let pg = weft_types::map::pg_of_chunk(list.pg.volume, pg_count, ChunkId { object, index: *index });
+                    *index >= list.from.index && pg == list.pg
+                };
+                let listed: BTreeSet<ChunkIndex> =
+                    self.ends(object).map(|(index, _)| index).filter(is_listed).collect();
+                let mut listed = listed.into_iter();
+                let chunks = listed.by_ref().take(list.most_chunks.into()).map(|index| (index, false)).collect();
+                Ok((DataReply::Chunks(ChunkList { chunks, next: listed.next() }), empty))
             }
             DataRequest::Presence { pg, chunk, .. } => {
                 lead(*pg)?;
@@ -619,6 +632,15 @@ impl State {
         self.counts.writes_applied += 1;
         self.groups.entry(pg).or_default().unflushed |= ack != AckMode::Disk;
         self.groups.entry(pg).or_default().done.entry(origin.session).or_default().insert(origin.operation);
+    }
+
+    /// The answer to a change, which takes the next position in the group's log.
+    fn placed(&mut self, pg: PgId) -> DataReply {
+        let group = self.groups.entry(pg).or_default();
+        group.log_end.0 += 1;
+        let position = LogPosition::new(Epoch(1), group.log_end);
+        let durable = if group.unflushed { LogPosition::ZERO } else { position };
+        DataReply::Placed(Standing { position, durable, generation: group.loss_generation })
     }
 
     fn check_generation(&self, object: ObjectId, generation: TruncateGeneration) -> Result<(), DataError> {

@@ -272,9 +272,10 @@ mod tests {
             Mutant::OvertakeLate => super::super::tests::what_timed_out_undoes_nothing,
             Mutant::ForgetReaders => super::super::readers::tests::who_opens_the_file_is_told_of_growth,
             Mutant::IgnoreRise => super::super::loss::tests::a_rise_is_reported_once,
-            Mutant::ForgetUnplaced => super::super::tests::an_unplaced_change_is_lost_unless_it_was_flushed,
             Mutant::FlushNothingKept => super::super::tests::a_flush_of_own_changes_asks_where_they_lie,
-            Mutant::FlushSkipsUnplaced => super::super::tests::a_flush_of_own_changes_asks_for_an_unplaced_one,
+            Mutant::FlushSkipsUnplaced => {
+                super::super::tests::a_flush_of_own_changes_asks_for_those_of_a_crashed_process
+            }
             Mutant::FlushSkipsRecovery => super::super::tests::a_flush_of_own_changes_waits_for_a_recovery,
             Mutant::ForgetAtOnce => super::super::tests::a_loss_is_made_good,
             Mutant::CountAnew => super::super::tests::the_next_core_counts_on,

@@ -610,15 +610,6 @@ impl DataCore {
                     }
                     self.keeping.keep(now, pg, *standing, pending.file, &pending.operation);
                     self.look_at_kept_bytes(now, actions);
-                } else if let Some(pg) =
-                    pending.pg.filter(|_| pending.operation.is_sent_again() && !planted(Mutant::ForgetUnplaced))
-                {
-                    // A node of protocol 4 has answered. No such node is left when a recovery begins, so that came later.
-                    if self.routes.recovery(pg).is_some() {
-                        return self.failed_attempt(now, attempt, Verdict::RetryWithNewMap, actions);
-                    }
-                    self.keeping.group(pg).unplaced = Some(now);
-                    self.look_at_kept_bytes(now, actions);
                 }
                 let Some(pending) = self.pending.get(&attempt.ticket) else { return };
                 let result = outcome_of(&pending.operation, reply, payload);
@@ -882,12 +873,11 @@ fn send_to(
 fn outcome_of(operation: &Operation, reply: DataReply, payload: Bytes) -> Result<Outcome, ErrorKind> {
     match (operation.bare(), reply) {
         (Operation::Survey { .. }, DataReply::Surveyed(page)) => Ok(Outcome::Surveyed(page)),
-        (Operation::Write { .. } | Operation::Copy { .. }, DataReply::Written)
+        (Operation::Copy { .. }, DataReply::Written)
         | (
-            Operation::Discard { .. } | Operation::Fill { .. } | Operation::Truncate { .. },
+            Operation::Truncate { .. } | Operation::Again { .. } | Operation::SentAll { .. },
             DataReply::Done | DataReply::Written,
         )
-        | (Operation::Again { .. } | Operation::SentAll { .. }, DataReply::Done | DataReply::Written)
         | (
             Operation::Write { .. }
             | Operation::Copy { .. }

@@ -31,8 +31,7 @@ pub(super) struct Group {
     /// While something is sent again.
     pub run: Option<Run>,
     kept: BTreeMap<LogPosition, Kept>,
-    /// When a node of protocol 4 last answered a change that no flush has covered. It tells no place, so the change cannot be sent again.
-    /// The same goes for the changes of a crashed process of this session.
+    /// When this process took the session over from a crashed one, whose changes cannot be sent again. `None` once a flush has covered them.
     pub unplaced: Option<BootTime>,
 }
 

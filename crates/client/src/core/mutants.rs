@@ -25,11 +25,9 @@ weft_types::planted_bugs! {
     ForgetAtOnce,
     /// The next process of a session gives numbers again that were used (decision 0048).
     CountAnew,
-    /// A loss counts as made good although a node of protocol 4 answered a change, which was not kept (design 3.1).
-    ForgetUnplaced,
     /// A flush of own changes asks no group for those that are kept (design 9.7).
     FlushNothingKept,
-    /// A flush of own changes does not ask a group in which a node of protocol 4 answered a change (design 9.7).
+    /// A flush of own changes does not ask a group that may hold changes of a crashed process of the session (design 9.7).
     FlushSkipsUnplaced,
     /// A flush of own changes is answered before it is known what a loss has taken from the session (design 9.7).
     FlushSkipsRecovery,

@@ -22,6 +22,12 @@ const VOLUME: VolumeId = VolumeId(1);
 const SESSION: SessionId = SessionId(9);
 const BYTES_IN_FLIGHT: usize = 1 << 20;
 const FILE: FileKey = Some(InodeNumber(5));
+/// The answer to a write that need not be kept for replay.
+const DURABLE: DataReply = DataReply::Placed(Standing {
+    position: LogPosition::ZERO,
+    durable: LogPosition::ZERO,
+    generation: LossGeneration(0),
+});
 
 fn pg(index: u16) -> PgId {
     PgId { volume: VOLUME, index }
@@ -202,7 +208,7 @@ fn a_retry_keeps_its_operation_number_across_a_failover() {
     assert_eq!(second.node, NodeId(3));
     assert_eq!(origin(&second).operation, origin(&first).operation);
     assert_ne!(second.attempt, first.attempt);
-    let answered = done(&bench.answer(second.attempt, Ok(DataReply::Written)));
+    let answered = done(&bench.answer(second.attempt, Ok(DURABLE)));
     assert_eq!(answered, [(ticket, Ok(Outcome::Done))]);
 }
 
@@ -215,7 +221,7 @@ fn a_map_change_sends_what_is_under_way_to_a_deposed_primary_again_at_once() {
     // The error of the attempt that was given up does not touch the one under way.
     let late = Err(DataError::NotServing { reason: NotServing::Stopping });
     assert!(sent(&bench.answer(first.attempt, late)).is_empty());
-    assert_eq!(done(&bench.answer(second.attempt, Ok(DataReply::Written))).len(), 1);
+    assert_eq!(done(&bench.answer(second.attempt, Ok(DURABLE))).len(), 1);
 }
 
 #[test]
@@ -223,8 +229,8 @@ fn the_answer_to_an_attempt_that_was_given_up_still_counts_and_only_once() {
     let mut bench = Bench::new(None);
     let first = one(&bench.submit(write(0)).1);
     let second = one(&bench.step(Event::Map(routes(2, [3, 2], &[SESSION]))));
-    assert_eq!(done(&bench.answer(first.attempt, Ok(DataReply::Written))).len(), 1);
-    assert!(done(&bench.answer(second.attempt, Ok(DataReply::Written))).is_empty());
+    assert_eq!(done(&bench.answer(first.attempt, Ok(DURABLE))).len(), 1);
+    assert!(done(&bench.answer(second.attempt, Ok(DURABLE))).is_empty());
 }
 
 #[test]
@@ -261,14 +267,14 @@ fn the_low_water_mark_of_a_group_waits_for_its_oldest_unanswered_operation_only(
     let mut bench = Bench::new(None);
     let stuck = one(&bench.submit(write(0)).1);
     let other = one(&bench.submit(write(1)).1);
-    bench.answer(other.attempt, Ok(DataReply::Written));
+    bench.answer(other.attempt, Ok(DURABLE));
     let later = one(&bench.submit(write(0)).1);
     assert_eq!(origin(&later).low_water, origin(&stuck).operation);
     // The other group has nothing unanswered: its mark is at the new operation itself.
     let free = one(&bench.submit(write(1)).1);
     assert_eq!(origin(&free).low_water, origin(&free).operation);
-    bench.answer(later.attempt, Ok(DataReply::Written));
-    bench.answer(stuck.attempt, Ok(DataReply::Written));
+    bench.answer(later.attempt, Ok(DURABLE));
+    bench.answer(stuck.attempt, Ok(DURABLE));
     let last = one(&bench.submit(write(0)).1);
     assert_eq!(origin(&last).low_water, origin(&last).operation);
 }
@@ -279,7 +285,7 @@ fn a_retry_never_names_a_mark_above_its_own_number() {
     let first = one(&bench.submit(write(0)).1);
     for _ in 0..10 {
         let other = one(&bench.submit(write(0)).1);
-        bench.answer(other.attempt, Ok(DataReply::Written));
+        bench.answer(other.attempt, Ok(DURABLE));
     }
     bench.step(Event::Unreachable { attempt: first.attempt });
     let again = one(&bench.wake_after(20));
@@ -293,12 +299,12 @@ fn a_full_window_holds_back_its_group_and_no_other() {
     let stuck = one(&bench.submit(write(0)).1);
     for _ in 1..MAX_DEDUPE_PER_SESSION {
         let next = one(&bench.submit(write(0)).1);
-        bench.answer(next.attempt, Ok(DataReply::Written));
+        bench.answer(next.attempt, Ok(DURABLE));
     }
     let (held, actions) = bench.submit(write(0));
     assert!(sent(&actions).is_empty());
     assert_eq!(sent(&bench.submit(write(1)).1).len(), 1);
-    let released = bench.answer(stuck.attempt, Ok(DataReply::Written));
+    let released = bench.answer(stuck.attempt, Ok(DURABLE));
     assert_eq!(one(&released).attempt.ticket, held);
 }
 
@@ -313,7 +319,7 @@ fn operations_over_the_limit_wait_in_order() {
     let (second, actions) = bench.submit(write(0));
     assert!(sent(&actions).is_empty());
     assert!(sent(&bench.submit(write(0)).1).is_empty());
-    assert_eq!(one(&bench.answer(first.unwrap(), Ok(DataReply::Written))).attempt.ticket, second);
+    assert_eq!(one(&bench.answer(first.unwrap(), Ok(DURABLE))).attempt.ticket, second);
 }
 
 #[test]
@@ -329,9 +335,9 @@ fn data_over_the_limit_wait_and_one_operation_always_goes() {
     let first = one(&bench.submit(large(BYTES_IN_FLIGHT / 2 + 1)).1).attempt;
     let (second, actions) = bench.submit(large(BYTES_IN_FLIGHT / 2));
     assert!(sent(&actions).is_empty(), "more than the limit together");
-    let released = one(&bench.answer(first, Ok(DataReply::Written))).attempt;
+    let released = one(&bench.answer(first, Ok(DURABLE))).attempt;
     assert_eq!(released.ticket, second);
-    bench.answer(released, Ok(DataReply::Written));
+    bench.answer(released, Ok(DURABLE));
     assert_eq!(sent(&bench.submit(large(2 * BYTES_IN_FLIGHT)).1).len(), 1, "larger than the limit and alone");
 }
 
@@ -398,7 +404,7 @@ fn a_timed_out_write_goes_on_and_settling_waits_for_it() {
     let (settle, actions) = bench.submit(Operation::Settle);
     assert!(done(&actions).is_empty());
     // The caller was told once; now only whoever settles hears.
-    let answered = done(&bench.answer(attempt, Ok(DataReply::Written)));
+    let answered = done(&bench.answer(attempt, Ok(DURABLE)));
     assert_eq!(answered, [(settle, Ok(Outcome::Done))]);
 }
 
@@ -413,7 +419,7 @@ pub(super) fn what_timed_out_undoes_nothing() -> Result<(), String> {
     if sent(&bench.submit(write(1)).1).len() != 1 {
         return Err("a write to another group waits too".into());
     }
-    match sent(&bench.answer(late.attempt, Ok(DataReply::Written))).len() {
+    match sent(&bench.answer(late.attempt, Ok(DURABLE))).len() {
         1 => Ok(()),
         count => Err(format!("{count} writes are sent when nothing is in the way any more")),
     }
@@ -461,8 +467,8 @@ fn settling_waits_for_earlier_changes_of_its_file_only() {
     bench.next = 1_001;
     let (settle, _) = bench.submit(Operation::Settle);
     let later = one(&bench.submit(write(1)).1);
-    bench.answer(later.attempt, Ok(DataReply::Written));
-    let answered = done(&bench.answer(earlier.attempt, Ok(DataReply::Written)));
+    bench.answer(later.attempt, Ok(DURABLE));
+    let answered = done(&bench.answer(earlier.attempt, Ok(DURABLE)));
     assert_eq!(answered.last(), Some(&(settle, Ok(Outcome::Done))));
 }
 
@@ -484,7 +490,7 @@ pub(super) fn older_generations_are_settled() -> Result<(), String> {
     if !done(&actions).is_empty() {
         return Err("acknowledged while a write of the generation before is under way".into());
     }
-    let answered = done(&bench.answer(old.attempt, Ok(DataReply::Written)));
+    let answered = done(&bench.answer(old.attempt, Ok(DURABLE)));
     match answered.last() {
         Some((ticket, Ok(Outcome::Done))) if *ticket == settle => Ok(()),
         other => Err(format!("the acknowledgement waits for what waits for it: {other:?}")),
@@ -504,7 +510,7 @@ fn numbers_are_never_used_twice() {
         let request = one(&bench.submit(write(n % 2)).1);
         assert!(seen.insert(origin(&request).operation));
         if n % 3 == 0 {
-            bench.answer(request.attempt, Ok(DataReply::Written));
+            bench.answer(request.attempt, Ok(DURABLE));
         }
     }
     assert!(!seen.contains(&OperationId(0)));
@@ -599,13 +605,13 @@ pub(super) fn a_flush_of_own_changes_asks_where_they_lie() -> Result<(), String>
     Ok(())
 }
 
-/// Design 9.7: such a change is not kept, so nobody knows its file.
-pub(super) fn a_flush_of_own_changes_asks_for_an_unplaced_one() -> Result<(), String> {
+/// Design 9.7: such changes are not kept, so their files are unknown.
+pub(super) fn a_flush_of_own_changes_asks_for_those_of_a_crashed_process() -> Result<(), String> {
     let mut bench = Bench::new(None);
-    let attempt = one(&bench.submit(write(1)).1).attempt;
-    bench.answer(attempt, Ok(DataReply::Written));
+    bench.core = bench.core.after_crash(&Bench::new(None).core.progress(), BootTime::ZERO);
+    bench.step(Event::Recovered);
     match &sent(&bench.submit(Operation::FlushOwn).1)[..] {
-        [Sent { request: DataRequest::Flush(flush), .. }] if flush.pgs == [pg(1)] => Ok(()),
+        asked @ [_, _] if asked.iter().all(|sent| matches!(sent.request, DataRequest::Flush(_))) => Ok(()),
         asked => Err(format!("asked: {asked:?}")),
     }
 }
@@ -706,30 +712,13 @@ fn what_a_group_did_not_take_back_fails_the_next_flush() {
     assert_eq!(answered, [(ticket, Ok(Outcome::Flushed(vec![(pg(0), to)])))]);
 }
 
-pub(super) fn an_unplaced_change_is_lost_unless_it_was_flushed() -> Result<(), String> {
-    let (from, to) = (LossGeneration(0), LossGeneration(1));
-    let flush = |bench: &mut Bench, generation| {
-        bench.wake_after(1);
-        let attempt = one(&bench.submit(Operation::Flush { pgs: vec![pg(0)] }).1).attempt;
-        done(&bench.answer(attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(generation))])))).remove(0).1
-    };
-    for (is_flushed, ended) in [(false, None), (false, Some(Epoch(2))), (true, None), (true, Some(Epoch(2)))] {
-        let mut bench = Bench::new(None);
-        let attempt = one(&bench.submit(write(0)).1).attempt;
-        bench.answer(attempt, Ok(DataReply::Written));
-        if is_flushed {
-            flush(&mut bench, from).unwrap();
-        }
-        let recovery = Recovery { pg: pg(0), from, to, ended, before: None };
-        for last_word in sent(&bench.step(Event::Map(after_a_loss(2, recovery)))) {
-            bench.answer(last_word.attempt, Ok(DataReply::Done));
-        }
-        let told = flush(&mut bench, to);
-        if told != Ok(Outcome::Flushed(vec![(pg(0), if is_flushed { from } else { to })])) {
-            return Err(format!("flushed before: {is_flushed}; after {recovery:?} a flush tells {told:?}"));
-        }
-    }
-    Ok(())
+/// Without its position a change could not be kept, and a flush would succeed after its loss.
+#[test]
+fn a_write_that_is_answered_without_its_position_fails() {
+    let mut bench = Bench::new(None);
+    let attempt = one(&bench.submit(write(0)).1).attempt;
+    let answered = done(&bench.answer(attempt, Ok(DataReply::Written)));
+    assert!(matches!(answered[..], [(_, Err(ErrorKind::Io(_)))]), "{answered:?}");
 }
 
 /// Design 4.7: the copies of unsynced writes died with the process.
@@ -793,8 +782,8 @@ pub(super) fn a_stuck_group_leaves_the_limits_to_others() -> Result<(), String> 
     // Both are stuck now, and memory is bounded all the same.
     bench.submit(write_of(1, BYTES_IN_FLIGHT));
     assert!((0..5).all(|_| sent(&bench.wake_after(1_000)).is_empty()));
-    assert!(sent(&bench.answer(stuck.attempt, Ok(DataReply::Written))).is_empty());
-    one(&bench.answer(other.attempt, Ok(DataReply::Written)));
+    assert!(sent(&bench.answer(stuck.attempt, Ok(DURABLE))).is_empty());
+    one(&bench.answer(other.attempt, Ok(DURABLE)));
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 //! Guarantees: a count of 0 is never remembered or guessed, because `tar -S` does not read such a file; any other count is at most a second old
 //! while a file is being written, and exact after this session's flush; bounded memory. Must not know: which files are open.
 
-use super::requests::{group_extents, layered_record};
+use super::requests::{allocated_in_groups, layered_record};
 use crate::core::Placement;
 use crate::mutants::{Mutant, planted};
 use crate::session::{Session, within};
@@ -121,16 +121,15 @@ impl Allocations {
         let volume = session.volume();
         let chunks = size.div_ceil(u64::from(volume.chunk_size.bytes()));
         let groups = Placement::of(volume).groups_of_object(record.object, chunks);
-        let extents = async {
+        let allocated = async {
             let lineage = if record.object.is_upper() {
                 layered_record(session, record.attributes.inode).await?.1
             } else {
                 Lineage::NONE
             };
-            group_extents(session, record.object, &lineage, groups).await
+            allocated_in_groups(session, record.object, &lineage, groups).await
         };
-        let extents = within(session, PATIENCE, extents).await?.ok()?;
-        let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
+        let mut bytes = within(session, PATIENCE, allocated).await?.ok()?;
         if record.object.is_upper() {
             // A block counts in each layer that has it. To tell which of them show, every page of hashes would have to be read.
             bytes = bytes.min(most_bytes(&record.attributes));

@@ -2,7 +2,6 @@
 //!
 //! Guarantees: it leaves out only chunks that no layer had at some moment of the walk. Must not know: what is done with them.
 
-use super::requests::{GroupExtent, group_extents};
 use crate::core::{Operation, Outcome, Placement};
 use crate::session::Session;
 use futures_util::future::try_join_all;
@@ -49,8 +48,6 @@ enum Source {
         until: u64,
     },
     Listing(BTreeMap<ChunkIndex, Listed>),
-    /// Nodes of an earlier release tell only how much of the file each group has.
-    Extents(BTreeMap<PgId, GroupExtent>),
 }
 
 pub(super) struct ChunkWalk<'w, S> {
@@ -60,7 +57,6 @@ pub(super) struct ChunkWalk<'w, S> {
     /// Indexes of chunks.
     rest: Range<u64>,
     source: Source,
-    purpose: Purpose,
 }
 
 impl<'w, S: Session> ChunkWalk<'w, S> {
@@ -77,7 +73,7 @@ impl<'w, S: Session> ChunkWalk<'w, S> {
         let is_long =
             rest.end - rest.start >= unlisted_chunks + LEAST_LISTED_CHUNKS.max(session.volume().pg_count.into());
         let until = if is_long { rest.start + unlisted_chunks } else { rest.end };
-        Self { session, object, lineage, rest, purpose, source: Source::Each { until } }
+        Self { session, object, lineage, rest, source: Source::Each { until } }
     }
 
     pub(super) fn may_skip(&self) -> bool {
@@ -93,7 +89,7 @@ impl<'w, S: Session> ChunkWalk<'w, S> {
 
     /// At most so many. None are left when it is empty.
     pub(super) async fn next(&mut self, most: usize) -> Result<Vec<Visited>, ErrorKind> {
-        let (mut found, placement) = (Vec::new(), Placement::of(self.session.volume()));
+        let mut found = Vec::new();
         while found.len() < most && !self.rest.is_empty() {
             let Ok(index) = u32::try_from(self.rest.start).map(ChunkIndex) else { break };
             let mut next = Visited { chunk: ChunkId { object: self.object, index }, is_full: false };
@@ -102,13 +98,6 @@ impl<'w, S: Session> ChunkWalk<'w, S> {
                 Source::Each { .. } => {
                     self.source = Box::pin(self.ask_groups(index)).await?;
                     continue;
-                }
-                Source::Extents(extents) => {
-                    let start = self.rest.start * u64::from(self.session.volume().chunk_size.bytes());
-                    let is_empty = extents.get(&placement.group_of(next.chunk)).is_some_and(|extent| {
-                        extent.allocated_bytes == 0 || extent.end_bytes <= start && !self.object.is_upper()
-                    });
-                    found.extend((!is_empty).then_some(next));
                 }
                 Source::Listing(listed) => {
                     match listed.pop_first().filter(|(index, _)| u64::from(index.0) < self.rest.end) {
@@ -134,17 +123,8 @@ impl<'w, S: Session> ChunkWalk<'w, S> {
 
     async fn ask_groups(&self, index: ChunkIndex) -> Result<Source, ErrorKind> {
         let (from, placement) = (ChunkId { object: self.object, index }, Placement::of(self.session.volume()));
-        match try_join_all(placement.groups().map(|pg| page(self.session, pg, from, self.lineage, 1))).await {
-            Ok(pages) => Ok(Source::Listing(pages.into_iter().flatten().collect())),
-            // During an upgrade the nodes call the request malformed. An extent may count a discard that is never acknowledged.
-            Err(ErrorKind::Io(_)) if self.purpose == Purpose::Discard => Ok(Source::Each { until: self.rest.end }),
-            Err(ErrorKind::Io(_)) => {
-                group_extents(self.session, self.object, self.lineage, placement.groups().collect())
-                    .await
-                    .map(Source::Extents)
-            }
-            Err(error) => Err(error),
-        }
+        let pages = try_join_all(placement.groups().map(|pg| page(self.session, pg, from, self.lineage, 1))).await?;
+        Ok(Source::Listing(pages.into_iter().flatten().collect()))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::object_space::{GROUP_PATIENCE, Held, ObjectSpace};
 use super::own_space::own_bytes_in;
-use super::requests::{exact_record, group_extents, layered_record};
+use super::requests::{allocated_in_groups, exact_record, layered_record};
 use super::tree::{self, QUERIES_AT_ONCE, TreeFile};
 use crate::core::Placement;
 use crate::session::{Session, within};
@@ -142,12 +142,13 @@ impl<S: Session> Counter<'_, S> {
             }
         }
         let ask = |pg: PgId| async move {
-            let answer = within(self.session, GROUP_PATIENCE, group_extents(self.session, object, lineage, vec![pg]));
-            let extent = answer.await.and_then(|extents| extents.ok()?.remove(&pg));
-            if extent.is_none() {
+            let answer =
+                within(self.session, GROUP_PATIENCE, allocated_in_groups(self.session, object, lineage, vec![pg]));
+            let allocated = answer.await.and_then(Result::ok);
+            if allocated.is_none() {
                 self.silent.borrow_mut().insert(pg);
             }
-            extent.map(|extent| extent.allocated_bytes)
+            allocated
         };
         bytes += join_all(to_ask.into_iter().map(ask)).await.into_iter().sum::<Option<u64>>()?;
         // A block counts in each layer that has it.

@@ -7,7 +7,6 @@ use crate::core::retry::{pause, timed_out};
 use crate::core::{FileKey, Life, Operation, Outcome, Placement};
 use crate::mutants::{Mutant, planted};
 use crate::session::Session;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest, Readers, ToldSize};
 use weft_proto::names::LeasedRequest;
@@ -249,32 +248,24 @@ pub async fn settle_older(session: &impl Session, inode: InodeNumber, life: Life
     session.submit(Some(inode), operation).await.map(drop)
 }
 
-/// What one placement group holds of an object.
-#[derive(Clone, Copy, Debug)]
-pub struct GroupExtent {
-    pub end_bytes: u64,
-    pub allocated_bytes: u64,
-}
-
-pub async fn group_extents(
+/// The bytes that an object takes in these placement groups.
+pub async fn allocated_in_groups(
     session: &impl Session,
     object: ObjectId,
     lineage: &Lineage,
     groups: Vec<PgId>,
-) -> Result<BTreeMap<PgId, GroupExtent>, ErrorKind> {
+) -> Result<u64, ErrorKind> {
     let lineage = if planted(Mutant::CountTopOnly) { &Lineage::NONE } else { lineage };
-    let asked: Vec<_> = groups
-        .into_iter()
-        .map(|pg| (pg, session.submit(None, Operation::ObjectExtent { pg, object }.on(lineage))))
-        .collect();
-    let mut extents = BTreeMap::new();
-    for (pg, answer) in asked {
-        let Outcome::Extent { end_bytes, allocated_bytes } = answer.await? else {
+    let asked: Vec<_> =
+        groups.into_iter().map(|pg| session.submit(None, Operation::ObjectExtent { pg, object }.on(lineage))).collect();
+    let mut bytes = 0;
+    for answer in asked {
+        let Outcome::Extent { allocated_bytes, .. } = answer.await? else {
             return Err(ErrorKind::Io("an extent was answered with something else".into()));
         };
-        extents.insert(pg, GroupExtent { end_bytes, allocated_bytes });
+        bytes += allocated_bytes;
     }
-    Ok(extents)
+    Ok(bytes)
 }
 
 #[cfg(test)]

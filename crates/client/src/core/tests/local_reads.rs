@@ -118,7 +118,7 @@ impl Guest {
 
     fn end_write(&mut self, attempt: AttemptId) {
         self.at_primary = NEW;
-        self.bench.answer(attempt, Ok(DataReply::Written));
+        self.bench.answer(attempt, Ok(DURABLE));
     }
 }
 
