@@ -17,13 +17,13 @@ pub struct ScrubRequest {
 pub enum ScrubStep {
     /// Answered by [`ChunkSums`] of the chunks from `from` up to `until`, once the replica's log contains `at_least`.
     Sums { from: ChunkId, until: Option<ChunkId>, at_least: LogPosition },
-    /// The replica is wrong in these chunks. It saves them aside, leaves the in-sync set, and is resynced in full.
+    /// No primary sends this from feature level 16 on. It keeps the numbers of the later variants.
     Outvoted { chunks: Vec<ChunkId> },
     /// The replica is about to become the primary, and compares the group then.
     Compare { trust: Option<DiskId> },
     /// The replica saves this chunk aside, if its disk has space for `chunks_left` of them.
     Save { chunk: ChunkId, chunks_left: u64 },
-    /// As `Outvoted`, when the replica has saved all that the resync overwrites. It is wrong in so many chunks.
+    /// The replica is wrong in so many chunks, and has saved all that a resync overwrites. It leaves the in-sync set, and is resynced in full.
     Withdraw { chunks: u64 },
     /// As `Compare`, for [`ScrubAction::StartAgainstMajority`].
     CompareAgainstMajority { trust: DiskId },

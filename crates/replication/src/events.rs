@@ -126,10 +126,6 @@ pub struct ClusterFacts {
     pub recoveries: BTreeMap<PgId, Recovery>,
     pub sessions_of: BTreeMap<VolumeId, BTreeSet<SessionId>>,
     pub quarantined_nodes: BTreeSet<NodeId>,
-    /// Every node knows how to rewrite blocks whose hashes a replica has lost (design 5.15).
-    pub has_rewrites: bool,
-    /// Every node knows `SyncWish::BeforeReport`.
-    pub has_single_reports: bool,
 }
 
 impl ClusterFacts {

@@ -6,11 +6,6 @@ use crate::core::Context;
 use crate::tuning::{LOST_CHUNKS_PER_MESSAGE, LOST_HASHES_INTERVAL};
 use weft_types::{BootTime, ChunkId};
 
-/// Whether this replica stays in sync when it loses hashes. Otherwise it withdraws.
-pub(crate) fn relies_on_rewrites(cx: &Context<'_>) -> bool {
-    cx.core.map.as_ref().is_some_and(|map| map.cluster.has_rewrites) && cx.view.takes_rewrites()
-}
-
 #[derive(Default)]
 pub(crate) struct LostHashes {
     next_look: BootTime,
@@ -21,7 +16,7 @@ pub(crate) struct LostHashes {
 impl LostHashes {
     /// The next few, if it is time to look.
     pub fn next(&mut self, cx: &Context<'_>) -> Vec<ChunkId> {
-        if cx.clock.now < self.next_look || !relies_on_rewrites(cx) {
+        if cx.clock.now < self.next_look || !cx.view.takes_rewrites() {
             return Vec::new();
         }
         self.next_look = cx.clock.now + LOST_HASHES_INTERVAL;

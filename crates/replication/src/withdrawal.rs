@@ -1,18 +1,17 @@
 //! When a member takes no part in its group, because its disk has lost what it knew of a chunk (decision 0059).
-//! From disk format 5 and feature level 26 on, `lost_hashes` takes the place of that.
+//! In disk format 5, `lost_hashes` takes the place of that.
 //!
 //! Nothing tells what the blocks of such a chunk have to be, so no repair of a block may believe another member. A resync
 //! may: its source is level, and what the target has counts for nothing. Guarantees: whoever withdraws leaves enough level members
 //! for writes to go on, as of its map. Must not know: how it is copied to afterwards.
 
 use crate::core::Context;
-use crate::lost_hashes::relies_on_rewrites;
 use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
 use weft_types::{DataError, DiskId, Member};
 
 pub(crate) fn needs_copying(cx: &Context<'_>) -> bool {
-    cx.core.is_outvoted || (!relies_on_rewrites(cx) && cx.view.is_damaged() && !planted(Mutant::DamagedStays))
+    cx.core.is_outvoted || (!cx.view.takes_rewrites() && cx.view.is_damaged() && !planted(Mutant::DamagedStays))
 }
 
 /// Whether this member has to be copied to, and others can do without it: they take it out of the set as one that is silent, and it

@@ -17,21 +17,11 @@ impl FeatureLevel {
     pub const DIRECT_WRITES: Self = Self(9);
     /// A node may have several data threads, each with a port of its own (decision 0058).
     pub const SHARDS: Self = Self(13);
-    /// The scrub compares the replicas of a group (decision 0059).
-    pub const COMPARED_REPLICAS: Self = Self(13);
     /// Disks have a class and an encryption state; volumes have a placement policy and a quota (decision 0063).
     pub const PROVISIONING: Self = Self(15);
-    /// A disk may have its journal on another device, and its node paces the writers (decision 0063).
-    pub const EXTERNAL_JOURNALS: Self = Self(15);
     /// A node relays the requests of a host that cannot reach the primary or the leader (decision 0064).
     pub const RELAYS: Self = Self(16);
-    /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.13).
-    pub const SAVED_REPAIRS: Self = Self(16);
-    /// A replica that has lost hashes stays in sync, and its primary rewrites those blocks (design 5.15).
-    pub const REWRITES: Self = Self(26);
 
-    /// A secondary reports a durable write once, after its sync (decision 0075).
-    pub const SINGLE_REPORTS: Self = Self(30);
     /// A node compares the log of a retired replica with its group's before it deletes the replica (design 5.17).
     pub const LOG_HISTORIES: Self = Self(31);
     /// The copy of a flattening has holes over the blocks of the old layers that read as zeros (design 8.7).

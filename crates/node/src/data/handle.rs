@@ -95,7 +95,7 @@ impl<H: Host> DataNodeHandle<H> {
             ToData::Registered { incarnation, map_version } => {
                 self.shared.borrow_mut().registered(incarnation, map_version);
             }
-            ToData::Features(used) => self.shared.borrow_mut().use_features(used),
+            ToData::Features(used) => self.shared.borrow_mut().disks.features = used,
             ToData::Quarantined(suspects) => self.shared.borrow_mut().probe(&suspects),
             ToData::Map(map) => self.shared.borrow_mut().apply(&map),
             ToData::Lease { until, map_version } => self.shared.borrow_mut().lease_granted(until, map_version),

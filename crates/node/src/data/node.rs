@@ -31,11 +31,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::Sender;
-use weft_meta::replay;
 use weft_proto::sickness::Suspect;
 use weft_replication::{Event, ReadOutcome};
 use weft_types::map::{ClusterMap, Member, PgRecord};
-use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation, MapVersion};
+use weft_types::{BootTime, DiskId, Incarnation, MapVersion};
 
 pub(crate) struct DataNode<H: Host> {
     pub(crate) host: H,
@@ -188,7 +187,7 @@ impl<H: Host> DataNode<H> {
         machines.tell_damage();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
-        if self.disks.features >= replay::QUARANTINE && self.settings.probes_links && self.run.is_running() {
+        if self.settings.probes_links && self.run.is_running() {
             let is_idle = self.rest.goes_on(self.counters.work());
             self.probes.tick(&self.host, &self.map.facts.live_nodes, self.settings.node, &self.peers, is_idle);
             self.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner).vitals.links =
@@ -250,7 +249,6 @@ impl<H: Host> DataNode<H> {
         self.rest.end();
         self.map = AppliedMap::of(map, self.settings.node, |disk| self.disks.has(disk));
         Arc::make_mut(&mut self.map.facts).quarantined_nodes.clone_from(&self.probes.suspects);
-        self.map.learn(self.disks.features);
         self.left_out.identify(map, self.settings.node, |disk| {
             self.disks.has(disk) || self.peers.link(self.settings.node, disk).is_some()
         });
@@ -262,17 +260,6 @@ impl<H: Host> DataNode<H> {
         self.run.lease.applied(map.version);
         self.control.status.applied.store(map.version.0, Ordering::Release);
         tracing::debug!(version = %map.version, groups = self.groups.groups.len(), "map applied");
-    }
-
-    /// The level may come after the map, and machines learn it only with a map.
-    pub(crate) fn use_features(&mut self, used: FeatureLevel) {
-        self.disks.features = used;
-        if self.map.learn(used)
-            && self.run.is_running()
-            && let Some(map) = self.map.map.clone()
-        {
-            self.machines().take_in(&map);
-        }
     }
 
     pub(crate) fn begin_stop(&mut self) {

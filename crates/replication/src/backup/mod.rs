@@ -416,9 +416,7 @@ impl Backup {
     fn on_fetch_blocks(&mut self, cx: &mut Context<'_>, asked: BlocksAsked, at_least: LogPosition) {
         // design 6: a member that is not in the stream, or not far enough, has an old block that verifies.
         // An incomplete one is asked only for blocks whose hashes the primary knows (design 5.15).
-        let is_checked = cx.core.map.as_ref().is_some_and(|map| map.cluster.has_rewrites);
-        let is_incomplete = cx.core.saved.complete_to.is_some() && !is_checked;
-        let old = self.joined().is_none() || cx.core.log_end < at_least || is_incomplete;
+        let old = self.joined().is_none() || cx.core.log_end < at_least;
         if old && !planted(Mutant::RepairFromAnybody) {
             answer_blocks(cx, &asked, None);
         } else {

@@ -8,7 +8,6 @@ use super::rewrite::Outlook;
 use crate::actions::Report;
 use crate::core::Context;
 use crate::events::BadBlock;
-use crate::lost_hashes::relies_on_rewrites;
 use crate::request::refuse;
 use crate::withdrawal::give_way;
 use weft_proto::control::SetChange;
@@ -84,7 +83,7 @@ impl Primary {
     /// Repairs a block, if there is one to repair.
     pub(super) fn repair(&mut self, cx: &mut Context<'_>, bad: Option<(ChunkId, BadBlock)>, then: Then) {
         let Some((chunk, bad)) = bad else { return };
-        if bad.expected.is_none() && relies_on_rewrites(cx) {
+        if bad.expected.is_none() && cx.view.takes_rewrites() {
             let error = self.await_rewrite(cx, chunk, bad);
             self.after_repair(cx, Some(Ended { then, result: Err(error) }));
             return self.rewrite(cx);

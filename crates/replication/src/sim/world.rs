@@ -96,7 +96,6 @@ pub struct World {
     /// Set changes that reach the metadata group but whose result nobody hears, and those that never reach it.
     pub hold_maps: bool,
     pub lose_changes: bool,
-    pub has_single_reports: bool,
     pub replies: BTreeMap<RequestToken, Result<Reply, DataError>>,
     /// Where changes that were answered stand in the log.
     pub placed: BTreeMap<RequestToken, Standing>,
@@ -134,7 +133,6 @@ impl World {
             kept: Vec::new(),
             hold_maps: false,
             lose_changes: false,
-            has_single_reports: true,
             replies: BTreeMap::new(),
             placed: BTreeMap::new(),
             reports: Vec::new(),
@@ -469,8 +467,6 @@ impl World {
                 recoveries: self.meta.recovery.iter().map(|recovery| (PG, *recovery)).collect(),
                 sessions_of: [(PG.volume, self.meta.sessions.clone())].into(),
                 quarantined_nodes: self.meta.on_probation.into_iter().collect(),
-                has_rewrites: true,
-                has_single_reports: self.has_single_reports,
             }),
         }
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use weft_history::End as Ended;
 use weft_proto::replication::{Envelope, Message};
 use weft_types::map::MemberState;
-use weft_types::{DiskId, Epoch, FeatureLevel, LogPosition, Member, NodeId, PgId};
+use weft_types::{DiskId, Epoch, LogPosition, Member, NodeId, PgId};
 
 /// An undisturbed resync ends within this time, in scenarios that check it: a stalled resync restarts after five
 /// seconds, and there are only a few megabytes to copy.
@@ -79,7 +79,7 @@ impl Progress {
         {
             let record = cluster.map().pgs.iter().find(|record| record.pg == envelope.pg);
             let is_in_sync = record.and_then(|record| record.member(envelope.to)).is_some_and(Member::is_in_sync);
-            if cluster.feature_level() >= FeatureLevel::REWRITES && (*at_least == LogPosition::ZERO || is_in_sync) {
+            if *at_least == LogPosition::ZERO || is_in_sync {
                 return;
             }
             self.asked.insert((envelope.pg, envelope.to, *epoch, *repair), lacked);

@@ -10,7 +10,7 @@ use crate::data::host::Host;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use weft_proto::replication::{Envelope, Message};
-use weft_types::{DiskId, FeatureLevel, PgId, SessionId};
+use weft_types::{DiskId, PgId, SessionId};
 
 impl<H: Host> Machines<'_, H> {
     /// Every `TICK_INTERVAL`.
@@ -21,9 +21,7 @@ impl<H: Host> Machines<'_, H> {
         let pressed = slow.filter_map(|(id, disk)| Some((id, spacing_at(room::backlog_share(&disk.store))?)));
         for (disk, spacing) in pressed.collect::<Vec<_>>() {
             self.disks.pacing.heard(disk, spacing, now);
-            if self.disks.features >= FeatureLevel::EXTERNAL_JOURNALS {
-                self.tell_primaries(disk, spacing);
-            }
+            self.tell_primaries(disk, spacing);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Requests that came to another shard of this node than the one that leads their group (decision 0058).
 //!
-//! Mounts of earlier releases send everything to the first shard, and so do those that cannot reach the other ports. A client that cannot reach
+//! A mount that cannot reach the other ports sends everything to the first shard. A client that cannot reach
 //! a node at all has another one relay its requests in the same way (design 13.4). Guarantees: the client
 //! hears the answer of the leading shard, or that there is none; what is under way is bounded. Must not know: what a request means.
 

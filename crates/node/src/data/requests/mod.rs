@@ -50,7 +50,6 @@ use stalled_groups::StalledGroups;
 use std::time::{Duration, Instant};
 use stopped_groups::StoppedGroups;
 use waiting::{Full, Waiting, delay_under_pressure, must_wait};
-use weft_meta::replay;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest, FlushRequest, SentAllRequest};
 use weft_proto::scrub::ScrubRequest;
 use weft_replication::{ClientRequest, TICK_INTERVAL};
@@ -125,10 +124,6 @@ impl<H: Host> Requests<H> {
         };
         if let Some(reason) = reason {
             return refuse(machines, request, DataError::NotServing { reason });
-        }
-        // As a relay, this node might pass it on to one that does not know it.
-        if matches!(request.body, DataRequest::ListChunks(_)) && machines.disks.features < replay::COST_BY_CHANGE {
-            return refuse(machines, request, DataError::Malformed);
         }
         let (version, bytes) = (request.body.map_version(), request.payload.len());
         if version > machines.map.version() && !planted(Mutant::IgnoreMapVersion) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weft_replication::ClusterFacts;
 use weft_store::Readers;
 use weft_types::map::{ClusterMap, DiskState, Member, MemberState, NodeState};
-use weft_types::{DiskId, FeatureLevel, MapVersion, NodeId, PgId, PgRecord, SessionId, SessionOwner, VolumeId};
+use weft_types::{DiskId, MapVersion, NodeId, PgId, PgRecord, SessionId, SessionOwner, VolumeId};
 
 #[derive(Default)]
 pub(crate) struct AppliedMap {
@@ -63,18 +63,6 @@ impl AppliedMap {
         }
     }
 
-    /// Whether that changes the facts.
-    pub(crate) fn learn(&mut self, features: FeatureLevel) -> bool {
-        let has_rewrites = features >= FeatureLevel::REWRITES;
-        let has_single_reports = features >= FeatureLevel::SINGLE_REPORTS;
-        let is_news = (self.facts.has_rewrites, self.facts.has_single_reports) != (has_rewrites, has_single_reports);
-        if is_news {
-            let facts = Arc::make_mut(&mut self.facts);
-            (facts.has_rewrites, facts.has_single_reports) = (has_rewrites, has_single_reports);
-        }
-        is_news
-    }
-
     /// The version that rules decisions here.
     pub(crate) fn version(&self) -> MapVersion {
         self.facts.version
@@ -113,7 +101,5 @@ fn facts(map: &ClusterMap) -> ClusterFacts {
         recoveries: map.recoveries.iter().map(|recovery| (recovery.pg, *recovery)).collect(),
         sessions_of,
         quarantined_nodes: BTreeSet::new(),
-        has_rewrites: false,
-        has_single_reports: false,
     }
 }

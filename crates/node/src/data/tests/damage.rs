@@ -7,7 +7,7 @@ use crate::bridge::ToData;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weft_proto::scrub::ScrubAction;
-use weft_types::{BLOCK_SIZE, FeatureLevel, NodeId};
+use weft_types::{BLOCK_SIZE, NodeId};
 
 const BLOCKS: u16 = 16;
 
@@ -117,8 +117,6 @@ mod full_tier {
             let hashes = cluster.disk_path(nodes[1]).join("hashes");
             std::fs::write(&hashes, vec![0x5a; std::fs::read(&hashes).unwrap().len()]).unwrap();
             cluster.start_node(nodes[1]).await;
-            // After the map, as in a cluster.
-            cluster.use_features(FeatureLevel::REWRITES).await;
             cluster.until_all_level().await;
             let epoch = cluster.map().pgs[0].epoch;
             let (volume, action) = (cluster.volume(), ScrubAction::Start { trust: None });

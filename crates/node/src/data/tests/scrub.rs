@@ -10,7 +10,7 @@ use weft_proto::scrub::{Obstacle, ScrubAction};
 use weft_store::RealDisk;
 use weft_store::fault::forge_block;
 use weft_store::scrub::ASIDE_DIR;
-use weft_types::{BLOCK_SIZE, BlockIndex, ChunkSize, DiskId, FeatureLevel, Member};
+use weft_types::{BLOCK_SIZE, BlockIndex, ChunkSize, DiskId, Member};
 
 const WRITERS: u32 = 8;
 /// More than a page of the comparison.
@@ -21,7 +21,6 @@ const FORGED_BYTE: u8 = 0xee;
 /// Returns what the scrub took for damage.
 async fn false_alarm(comparisons: u64) -> Option<String> {
     let cluster = Cluster::start(1).await;
-    cluster.use_features(FeatureLevel::COMPARED_REPLICAS).await;
     for index in 0..WRITERS {
         let client = Client::open(&cluster).await;
         weft_transport::spawn_local(async move {
@@ -105,9 +104,6 @@ async fn scrub(cluster: &Cluster, wrong: Member, trust: Option<DiskId>) -> Optio
 fn a_majority_repairs_any_number_of_chunks_but_only_after_all_are_saved() {
     scenario(|| async {
         let (cluster, wrong) = with_a_wrong_secondary().await;
-        cluster.use_features(FeatureLevel::COMPARED_REPLICAS).await;
-        assert_eq!(scrub(&cluster, wrong, None).await, Some(Obstacle::NotSaved), "too many for an earlier release");
-        cluster.use_features(FeatureLevel::SAVED_REPAIRS).await;
         assert_eq!(scrub(&cluster, wrong, Some(wrong.disk)).await, Some(Obstacle::MajorityAgainstTrust));
 
         // A file in the place of the directory makes every copy fail.
@@ -129,7 +125,6 @@ fn a_majority_repairs_any_number_of_chunks_but_only_after_all_are_saved() {
 fn a_repair_of_chunks_that_were_not_saved_is_noticed() {
     scenario_with(Mutant::RepairUnsaved, || async {
         let (cluster, wrong) = with_a_wrong_secondary().await;
-        cluster.use_features(FeatureLevel::SAVED_REPAIRS).await;
         std::fs::write(cluster.disk_path(wrong.node).join(ASIDE_DIR), b"").unwrap();
         assert_eq!(scrub(&cluster, wrong, None).await, None, "the planted bug goes unnoticed");
     });

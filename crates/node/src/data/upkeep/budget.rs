@@ -17,7 +17,7 @@ const SCRUB_PARTS: u64 = 10;
 const LEAST_BYTES_PER_SECOND: u64 = 2 << 20;
 /// The same beside guests whose latency is unknown: nothing would raise the pace again.
 const LEAST_UNMEASURED_BYTES_PER_SECOND: u64 = 9 << 20;
-/// Mounts of earlier releases report nothing. They count as busy with so many requests in one [`BUSY_INTERVAL`], or with one in
+/// Clients that report no latency count as busy with so many requests in one [`BUSY_INTERVAL`], or with one in
 /// service for half of it.
 const BUSY_REQUESTS: u64 = 100;
 

@@ -118,8 +118,6 @@ impl Members {
     /// Sends a batch to everybody who keeps up. Returns those that lack the resync copies in it now.
     pub fn send_batch(&mut self, cx: &mut Context<'_>, log: &Log, batch: &SentBatch) -> Vec<DiskId> {
         let mut without_copies = Vec::new();
-        let needs_one_report =
-            batch.is_all_durable && cx.core.map.as_ref().is_some_and(|map| map.cluster.has_single_reports);
         for peer in &mut self.peers {
             let has_copies = batch.has_copies_for(peer.disk);
             let fits = peer.counts() || planted(Mutant::FillSentBlindly) || peer.takes_fills(batch.most_filled_bytes());
@@ -133,7 +131,7 @@ impl Members {
             if log.sync == SyncWish::Now {
                 // For the others, the first report opens the stream's window or ends a short probation.
                 let is_usual = peer.is_up_to_date() && peer.patience != Patience::Probation;
-                peer.sync = if needs_one_report && is_usual { SyncWish::BeforeReport } else { SyncWish::Now };
+                peer.sync = if batch.is_all_durable && is_usual { SyncWish::BeforeReport } else { SyncWish::Now };
             }
             peer.append(cx, log.epoch, log.readable, entries);
         }

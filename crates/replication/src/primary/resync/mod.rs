@@ -21,7 +21,6 @@ use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::history::last_common;
 use crate::listing::Selection;
-use crate::lost_hashes::relies_on_rewrites;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
@@ -405,7 +404,7 @@ impl Run {
             return true;
         }
         let is_blocked = self.copying.blocked_since.is_some_and(|since| now.since(since) >= RESYNC_STALL);
-        let passes_on = is_blocked && relies_on_rewrites(cx) && !planted(Mutant::BlockedResyncKeepsTurn);
+        let passes_on = is_blocked && cx.view.takes_rewrites() && !planted(Mutant::BlockedResyncKeepsTurn);
         passes_on && turns.pass_on(needs.members, self.target, now)
     }
 

@@ -27,16 +27,17 @@ fn a_write_that_asks_for_the_disk_waits_for_every_disk() {
     certify(
         |mutant| {
             let mut world = serving(3, 3, mutant);
-            // So that B reports the write before its sync.
-            lower_feature_level(&mut world);
-            world.lose = Some(Box::new(|e| {
-                e.from == disk(B) && matches!(&e.message, Message::Appended(report) if report.durable == report.end)
+            let before = world.nodes[&A].store.committed();
+            world.lose = Some(Box::new(move |e| {
+                e.from == disk(B) && matches!(&e.message, Message::Appended(report) if report.durable > before)
             }));
             let mut request = write_of(S, 1, 0, (0, 0), 5);
             if let ClientRequest::Write { request, .. } = &mut request {
                 request.ack = AckMode::Disk;
             }
             let token = world.request(request);
+            // Beside a write to memory, B reports both before its sync.
+            world.request(write_of(S, 2, 0, (1, 0), 5));
             assert_eq!(answer(&mut world, token, 200), None);
             world.lose = None;
             assert_eq!(answer(&mut world, token, 2000), Some(Ok(Reply::Written)));
@@ -68,13 +69,6 @@ fn a_member_whose_stream_begins_anew_is_told_again_what_is_committed() {
     );
 }
 
-fn lower_feature_level(world: &mut World) {
-    world.has_single_reports = false;
-    world.meta.version.0 += 1;
-    world.broadcast_map();
-    world.run_ms(100);
-}
-
 /// Sends one write for each mode. Returns whether each report of B until the answers said that all was durable.
 fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
     world.run_ms(1_000);
@@ -99,12 +93,8 @@ fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
 }
 
 #[test]
-fn a_secondary_reports_a_durable_write_once_if_all_nodes_know_that() {
+fn a_secondary_reports_a_durable_write_once() {
     assert_eq!(reports_for(&mut serving(3, 3, None), &[AckMode::Disk]), [true]);
-
-    let mut world = serving(3, 3, None);
-    lower_feature_level(&mut world);
-    assert_eq!(reports_for(&mut world, &[AckMode::Disk]), [false, true]);
 }
 
 #[test]

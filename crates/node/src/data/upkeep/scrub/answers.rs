@@ -38,12 +38,7 @@ pub(super) async fn answer<N: Access>(node: &N, state: &Shared, request: ScrubRe
         ScrubStep::Sums { from, until, at_least } => {
             sums(node, key, from, until, at_least).await.map(DataReply::ChunkSums).ok_or(NOT_NOW)
         }
-        ScrubStep::Outvoted { chunks } => {
-            for (saved, chunk) in chunks.iter().enumerate() {
-                save(node, key, *chunk, (chunks.len() - saved) as u64).await?;
-            }
-            withdraw(node, state, key, request.epoch, chunks.len() as u64).map(|()| DataReply::Done)
-        }
+        ScrubStep::Outvoted { .. } => Err(DataError::Malformed),
         ScrubStep::Save { chunk, chunks_left } => save(node, key, chunk, chunks_left).await.map(|()| DataReply::Done),
         ScrubStep::Withdraw { chunks } => withdraw(node, state, key, request.epoch, chunks).map(|()| DataReply::Done),
         ScrubStep::Compare { trust } => {

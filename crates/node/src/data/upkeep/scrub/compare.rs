@@ -21,7 +21,7 @@ use weft_proto::scrub::{ChunkSum, ChunkSums, Obstacle, ScrubRequest, ScrubStep, 
 use weft_replication::Event;
 use weft_types::limits::DEFAULT_CALL_TIMEOUT;
 use weft_types::map::MemberState;
-use weft_types::{ChunkId, ChunkIndex, DataError, DiskId, Epoch, EventKind, FeatureLevel, Member, PgRecord};
+use weft_types::{ChunkId, ChunkIndex, DataError, DiskId, Epoch, EventKind, Member, PgRecord};
 
 /// A member may have yet to receive the position.
 const ASK_ATTEMPTS: u32 = 20;
@@ -34,8 +34,6 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(600);
 /// A busy hard disk reads, writes and syncs the largest chunk in this time.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Below `FeatureLevel::SAVED_REPAIRS` a replica saves all its chunks within one request.
-const MOST_LISTED_CHUNKS: usize = 64;
 
 /// The sums of a chunk in the order of the replicas; `None` if it was written while they answered.
 type Compared = (ChunkId, Option<Vec<SummedContents>>);
@@ -51,7 +49,7 @@ pub(super) struct Panel {
 
 /// `None` unless this replica leads a group that can be compared now.
 pub(super) fn panel<H: Host>(machines: &Machines<'_, H>, key: GroupKey) -> Option<Panel> {
-    if machines.disks.features < FeatureLevel::COMPARED_REPLICAS || !machines.map.goes_on_leading(key) {
+    if !machines.map.goes_on_leading(key) {
         return None;
     }
     // A replica that is being resynced is about to vote again, and two on one node would be one vote counted twice.
@@ -165,8 +163,7 @@ async fn repair<N: Access>(
     hurries: bool,
 ) -> Option<Result<(), &'static str>> {
     let (place, at) = panel.others.iter().copied().zip(1..).find(|(place, _)| place.0 == disk)?;
-    let saves_singly = node.act(|rooms| rooms.machines.disks.features >= FeatureLevel::SAVED_REPAIRS);
-    let (host, mut next, mut chunks_left, mut listed) = (node.host(), Some(FIRST_CHUNK), wrong.to_save, Vec::new());
+    let (host, mut next, mut chunks_left) = (node.host(), Some(FIRST_CHUNK), wrong.to_save);
     while let Some(from) = next {
         let began = host.now();
         let compared;
@@ -175,28 +172,17 @@ async fn repair<N: Access>(
             if !has_to_be_saved(sums.as_deref(), at) {
                 continue;
             }
-            if saves_singly {
-                if let Err(remedy) = ask_to_save(node, panel, place, ScrubStep::Save { chunk, chunks_left }).await? {
-                    return Some(Err(remedy));
-                }
-                chunks_left = chunks_left.saturating_sub(1);
-            } else if listed.len() < MOST_LISTED_CHUNKS {
-                listed.push(chunk);
-            } else {
-                return Some(Err("finish the upgrade of all nodes and mounts"));
+            if let Err(remedy) = ask_to_save(node, panel, place, ScrubStep::Save { chunk, chunks_left }).await? {
+                return Some(Err(remedy));
             }
+            chunks_left = chunks_left.saturating_sub(1);
         }
         if !hurries && next.is_some() {
             host.sleep(host.now().since(began) * REST_FACTOR).await;
         }
     }
     node.act(|rooms| is_unchanged(&rooms.machines, panel)).then_some(())?;
-    let step = if saves_singly {
-        ScrubStep::Withdraw { chunks: wrong.chunks }
-    } else {
-        ScrubStep::Outvoted { chunks: listed }
-    };
-    ask_to_save(node, panel, place, step).await
+    ask_to_save(node, panel, place, ScrubStep::Withdraw { chunks: wrong.chunks }).await
 }
 
 /// The result is that of [`repair`].
@@ -328,7 +314,7 @@ async fn ask<N: Access>(
     step: ScrubStep,
 ) -> Option<Result<DataReply, DataError>> {
     let map_version = node.act(|rooms| rooms.machines.map.version());
-    let saves = matches!(step, ScrubStep::Save { .. } | ScrubStep::Outvoted { .. });
+    let saves = matches!(step, ScrubStep::Save { .. });
     let deadline = if saves { SAVE_TIMEOUT } else { DEFAULT_CALL_TIMEOUT };
     let request = ScrubRequest { pg: panel.key.pg, map_version, epoch: panel.epoch, disk: place.0, step };
     ask_there_within(node, place, &DataRequest::Scrub(request), deadline).await.map(|(result, _)| result)
