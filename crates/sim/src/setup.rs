@@ -14,7 +14,6 @@ use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
-use weft_meta::replay;
 use weft_proto::provisioning::ProvisioningChange;
 use weft_store::{DeviceSpeed, Geometry, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
@@ -166,7 +165,7 @@ fn disable_balancing(world: &mut World) {
 /// Sets the level that a real cluster reaches in its first seconds, or the lower one of the seed.
 fn set_feature_level(world: &mut World) {
     let known_by = world.cluster.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
-    let up_to = if world.mix.name_leases { FeatureLevel::KNOWN } else { replay::REPLICA_COUNTS };
+    let up_to = if world.mix.name_leases { FeatureLevel::KNOWN } else { FeatureLevel::OLDEST_PEER };
     metadata::apply_unlogged(
         world,
         Command::UseFeatures { up_to: world.mix.earlier_release.unwrap_or(up_to), known_by },

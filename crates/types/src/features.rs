@@ -11,17 +11,6 @@ use std::fmt;
 pub struct FeatureLevel(pub u8);
 
 impl FeatureLevel {
-    /// Mounts keep names under a lease, and a small file is deleted in one group (design 9).
-    pub const NAME_LEASES: Self = Self(4);
-    /// Large writes go past the journal, on disks of format 3 (design 6.1).
-    pub const DIRECT_WRITES: Self = Self(9);
-    /// A node may have several data threads, each with a port of its own (decision 0058).
-    pub const SHARDS: Self = Self(13);
-    /// Disks have a class and an encryption state; volumes have a placement policy and a quota (decision 0063).
-    pub const PROVISIONING: Self = Self(15);
-    /// A node relays the requests of a host that cannot reach the primary or the leader (decision 0064).
-    pub const RELAYS: Self = Self(16);
-
     /// A node compares the log of a retired replica with its group's before it deletes the replica (design 5.17).
     pub const LOG_HISTORIES: Self = Self(31);
     /// The copy of a flattening has holes over the blocks of the old layers that read as zeros (design 8.7).

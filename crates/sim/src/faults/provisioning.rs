@@ -10,18 +10,15 @@ use crate::workloads::limited_files::QUOTA_BYTES;
 use crate::world::{MS, World};
 use weft_meta::{Command, provisioning, quota};
 use weft_proto::provisioning::{ProvisioningChange, QuotaLimit, VolumeChange};
-use weft_types::FeatureLevel;
 use weft_types::devices::{ClassRule, Detected, DeviceClass, VolumePolicy};
 use weft_types::map::DiskState;
 
 const LOOK: u64 = 400 * MS;
 
 pub fn start(world: &mut World) {
-    if world.cluster.feature_level() >= FeatureLevel::PROVISIONING {
-        for command in commands(world) {
-            if let Some(leader) = world.cluster.leader() {
-                metadata::propose(world, leader, world.cluster.term(), command, Box::new(|_, _| {}));
-            }
+    for command in commands(world) {
+        if let Some(leader) = world.cluster.leader() {
+            metadata::propose(world, leader, world.cluster.term(), command, Box::new(|_, _| {}));
         }
     }
     if let Ok(Some(what)) = quota::audit(world.cluster.view()) {

@@ -23,7 +23,6 @@ use weft_meta::guests::{self, Verdict};
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, SpaceWanted, Ticket};
 use weft_meta::namespace::trash;
 use weft_meta::records::ReclaimItem;
-use weft_meta::replay;
 use weft_meta::{Command, CommandReply, namespace, quarantine, read};
 use weft_node::bridge::DataFacts;
 use weft_node::bridge::{ReclaimTo, ToControl, ToData};
@@ -138,7 +137,7 @@ fn heartbeats(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         }
         _ => {}
     };
-    let request = if world.mix.is_judged && world.cluster.feature_level() >= replay::QUARANTINE {
+    let request = if world.mix.is_judged {
         ControlRequest::HeartbeatWithVitals(heartbeat, vitals)
     } else {
         ControlRequest::Heartbeat(heartbeat)
@@ -355,11 +354,7 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
                 Err(_) => return answer(world, None),
             }
             let command = Command::Mutate { session, request, low_water, volume, mutation };
-            if tenant.is_some() && world.cluster.feature_level() >= weft_types::FeatureLevel::NAME_LEASES {
-                Command::WithinRoom(Box::new(command))
-            } else {
-                command
-            }
+            if tenant.is_some() { Command::WithinRoom(Box::new(command)) } else { command }
         }
         ControlRequest::ReturnNames { session, version } => {
             process.name_leases.returned(session, version);
@@ -434,8 +429,7 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
 
 /// A node passes a client's request on to the leader, which takes it as the client's own.
 fn relay(world: &mut World, at: NodeId, from: End, request: ControlRequest, answer: OnReply) {
-    let relays = world.cluster.feature_level() >= weft_types::FeatureLevel::RELAYS;
-    let Some(leader) = world.cluster.leader().filter(|leader| relays && *leader != at) else {
+    let Some(leader) = world.cluster.leader().filter(|leader| *leader != at) else {
         return control_request(world, at, from, request, answer);
     };
     world.report.count("control requests relayed");

@@ -27,7 +27,7 @@ use weft_node::data::{DataNodeHandle, NodeSettings, RESTING_TICK_INTERVAL};
 use weft_proto::control::ControlRequest;
 use weft_replication::TICK_INTERVAL;
 use weft_store::fault::PowerLoss;
-use weft_types::{FeatureLevel, Incarnation, NodeId, ShardIndex};
+use weft_types::{Incarnation, NodeId, ShardIndex};
 
 /// So that a run sees several rounds.
 const SCRUB_PERIOD: std::time::Duration = std::time::Duration::from_secs(16);
@@ -39,7 +39,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
     let (scrub, resync) = (world.mix.scrub_bytes_per_second, world.mix.resync_bytes_per_second);
     let map = Arc::clone(&Metadata::default().map);
     let addresses: Vec<_> = world.cluster.metadata.voters.iter().map(|voter| control_address(*voter)).collect();
-    let shards = if world.mix.shards && world.cluster.feature_level() >= FeatureLevel::SHARDS { SHARDS } else { 1 };
+    let shards = if world.mix.shards { SHARDS } else { 1 };
     let is_damaged = world.cluster.is_damaged(id);
     let Some(node) = world.cluster.nodes.get_mut(&id) else { return false };
     if node.process.is_some() || node.disk_lost {
