@@ -16,7 +16,8 @@ pub(crate) const RESYNC_UNTIL_SHARE: f64 = 0.75;
 /// Halfway between `PACE_FROM_SHARE` and a full journal: about what three primaries together can write to a hard disk.
 const MIDDLE_SPACING: Duration = Duration::from_millis(20);
 const MAX_SPACING: Duration = Duration::from_secs(1);
-const MAX_WAIT: Duration = Duration::from_secs(2);
+/// A write whose slot is further away is refused, and books none.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(2);
 /// The sender repeats its word with every tick.
 const HOLDS_FOR: Duration = Duration::from_secs(1);
 /// So many bytes take a hard disk about as long as one seek.
@@ -32,15 +33,6 @@ struct Pace {
     spacing: Duration,
     heard_at: BootTime,
     next_slots: BTreeMap<SessionId, BootTime>,
-}
-
-/// When a write may begin.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Slot {
-    Now,
-    At(BootTime),
-    /// Its client has to ask again.
-    TooLate,
 }
 
 #[derive(Default)]
@@ -62,21 +54,33 @@ impl Pacing {
         self.disks.retain(|_, pace| now.since(pace.heard_at) < HOLDS_FOR);
     }
 
-    /// Books the session's next slot of each paced disk among `members`.
-    pub(crate) fn book(&mut self, members: &[DiskId], session: SessionId, bytes: usize, now: BootTime) -> Slot {
-        let slots = members.iter().filter_map(|disk| self.disks.get(disk)?.next_slots.get(&session).copied());
-        let at = slots.fold(now, BootTime::max);
-        if at.since(now) > MAX_WAIT {
-            return Slot::TooLate;
-        }
+    /// Until the session has a slot on each paced disk among `members`.
+    pub(crate) fn delay(
+        &self,
+        members: impl IntoIterator<Item = DiskId>,
+        session: SessionId,
+        now: BootTime,
+    ) -> Duration {
+        let slots = members.into_iter().filter_map(|disk| self.disks.get(&disk)?.next_slots.get(&session).copied());
+        slots.fold(now, BootTime::max).since(now)
+    }
+
+    /// Takes those slots.
+    pub(crate) fn book(
+        &mut self,
+        members: impl IntoIterator<Item = DiskId>,
+        session: SessionId,
+        bytes: usize,
+        now: BootTime,
+    ) {
         let seeks = 1.0 + bytes as f64 / f64::from(BYTES_PER_SEEK);
-        for (_, pace) in self.disks.iter_mut().filter(|(disk, _)| members.contains(disk)) {
+        for disk in members {
+            let Some(pace) = self.disks.get_mut(&disk) else { continue };
             pace.next_slots.retain(|_, next| *next > now);
             let own = pace.next_slots.remove(&session).unwrap_or(now);
             let sessions = 1.0 + pace.next_slots.len() as f64;
             pace.next_slots.insert(session, own + pace.spacing.mul_f64(seeks * sessions));
         }
-        if at > now { Slot::At(at) } else { Slot::Now }
     }
 }
 
@@ -86,6 +90,13 @@ mod tests {
     use crate::mutants::plant;
 
     const DISK: DiskId = DiskId(1);
+
+    /// The delay of a write, unless it is refused.
+    fn write(pacing: &mut Pacing, disk: DiskId, session: u64, bytes: usize, now: BootTime) -> Option<Duration> {
+        let delay = Some(pacing.delay([disk], SessionId(session), now)).filter(|delay| *delay <= MAX_WAIT)?;
+        pacing.book([disk], SessionId(session), bytes, now);
+        Some(delay)
+    }
 
     /// 32 writers fill a journal of 20,000 entries that drains 750 every ten seconds. Returns the fewest writes in a second of the last minute.
     fn slowest_second() -> u32 {
@@ -101,11 +112,7 @@ mod tests {
             }
             pacing.expire(now);
             for slot in &mut booked {
-                *slot = slot.or_else(|| match pacing.book(&[DISK], SessionId(1), 4096, now) {
-                    Slot::Now => Some(now),
-                    Slot::At(at) => Some(at),
-                    Slot::TooLate => None,
-                });
+                *slot = slot.or_else(|| Some(now + write(&mut pacing, DISK, 1, 4096, now)?));
                 if backlog < 20_000 && slot.take_if(|at| *at <= now).is_some() {
                     backlog += 1;
                     seconds[ms as usize / 1000] += 1;
@@ -126,18 +133,17 @@ mod tests {
     fn a_session_does_not_wait_behind_the_queue_of_another() {
         let (mut pacing, now) = (Pacing::default(), BootTime::from_millis(1000));
         pacing.heard(DISK, MIDDLE_SPACING, now);
-        while pacing.book(&[DISK], SessionId(1), 0, now) != Slot::TooLate {}
-        let slots = [(); 2].map(|()| pacing.book(&[DISK], SessionId(2), 0, now));
-        assert_eq!(slots, [Slot::Now, Slot::At(now + 2 * MIDDLE_SPACING)]);
+        while write(&mut pacing, DISK, 1, 0, now).is_some() {}
+        let slots = [(); 2].map(|()| write(&mut pacing, DISK, 2, 0, now));
+        assert_eq!(slots, [Some(Duration::ZERO), Some(2 * MIDDLE_SPACING)]);
     }
 
     #[test]
     fn only_groups_on_the_disk_wait_and_only_while_it_asks() {
         let (mut pacing, now) = (Pacing::default(), BootTime::from_millis(1000));
         pacing.heard(DISK, Duration::MAX, now);
-        let slots = [DISK, DISK, DiskId(2), DISK, DISK].map(|disk| pacing.book(&[disk], SessionId(1), 0, now));
-        let (second, third) = (Slot::At(now + MAX_SPACING), Slot::At(now + MAX_WAIT));
-        assert_eq!(slots, [Slot::Now, second, Slot::Now, third, Slot::TooLate]);
+        let slots = [DISK, DISK, DiskId(2), DISK, DISK].map(|disk| write(&mut pacing, disk, 1, 0, now));
+        assert_eq!(slots, [Some(Duration::ZERO), Some(MAX_SPACING), Some(Duration::ZERO), Some(MAX_WAIT), None]);
         pacing.expire(now + HOLDS_FOR);
         assert!(pacing.is_idle());
     }

@@ -2,8 +2,8 @@
 //!
 //! Must not know: how the pace is computed (`crate::data::disks::pacing`).
 
-use super::Machines;
-use crate::data::disks::pacing::{Slot, spacing_at};
+use super::{Groups, Machines};
+use crate::data::disks::pacing::spacing_at;
 use crate::data::disks::room;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
@@ -44,11 +44,24 @@ impl<H: Host> Machines<'_, H> {
         }
     }
 
-    /// For a write to a group that is led here.
-    pub(crate) fn book_write(&mut self, pg: PgId, session: SessionId, bytes: usize) -> Slot {
-        let Some(&disk) = self.map.leading.get(&pg).filter(|_| !self.disks.pacing.is_idle()) else { return Slot::Now };
-        let others = self.groups.groups.get(&GroupKey { pg, disk }).into_iter().flat_map(|group| &group.others);
-        let members: Vec<DiskId> = others.map(|(other, _)| *other).chain([disk]).collect();
-        self.disks.pacing.book(&members, session, bytes, self.host.now())
+    /// How long a session's next write to a group that is led here has to wait for its slow disks.
+    pub(crate) fn pacing_delay(&self, pg: PgId, session: SessionId) -> Duration {
+        let Some(key) = self.key_while_pacing(pg) else { return Duration::ZERO };
+        self.disks.pacing.delay(members(self.groups, key), session, self.host.now())
     }
+
+    pub(crate) fn book_write(&mut self, pg: PgId, session: SessionId, bytes: usize) {
+        if let Some(key) = self.key_while_pacing(pg) {
+            self.disks.pacing.book(members(self.groups, key), session, bytes, self.host.now());
+        }
+    }
+
+    fn key_while_pacing(&self, pg: PgId) -> Option<GroupKey> {
+        if self.disks.pacing.is_idle() { None } else { Some(GroupKey { pg, disk: *self.map.leading.get(&pg)? }) }
+    }
+}
+
+fn members(groups: &Groups, key: GroupKey) -> impl Iterator<Item = DiskId> {
+    let others = groups.groups.get(&key).into_iter().flat_map(|group| &group.others);
+    others.map(|(other, _)| *other).chain([key.disk])
 }

@@ -24,6 +24,9 @@ use weft_proto::local::{ChunkDatagram, OpenChunkRequest, SOCKET_DIRECTORY, Socke
 use weft_store::disk::OpenMode;
 use weft_store::{Disk, DiskFile, FileRange};
 use weft_types::DataError;
+use weft_types::error::NotServing;
+
+const OVERLOADED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
 
 pub(crate) fn pass<H: Host>(
     machines: &mut Machines<'_, H>,
@@ -34,12 +37,12 @@ pub(crate) fn pass<H: Host>(
     if !may_read(machines.map, &request, from) {
         return answer.send(Err(DataError::Malformed));
     }
-    let Some(passed) = start(machines, request) else { return answer.send(Err(super::OVERLOADED)) };
+    let Some(passed) = start(machines, request) else { return answer.send(Err(OVERLOADED)) };
     machines.host.spawn(async move {
         let is_passed = passed.await.is_ok_and(|passed| {
             passed.inspect_err(|error| tracing::debug!(%error, "a chunk's file was not passed to a mount")).is_ok()
         });
-        answer.send(if is_passed { Ok(DataReply::Done) } else { Err(super::OVERLOADED) });
+        answer.send(if is_passed { Ok(DataReply::Done) } else { Err(OVERLOADED) });
     });
 }
 

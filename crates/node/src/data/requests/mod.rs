@@ -3,13 +3,11 @@
 //! | file | subject |
 //! |---|---|
 //! | `request` | a request as it comes in |
-//! | `waiting` | those that wait for a newer map, or because a journal fills up |
-//! | `fairness` | those of greedy sessions that wait because another guest is delayed |
-//! | `stopped_groups` | groups whose writes are refused, because they could only wait |
-//! | `stalled_groups` | groups whose writes are given back, because they make no progress |
-//! | `full_journals` | disks whose writes are refused, because their journal stays full |
-//! | `budget_queue` | writes that wait for the write budget |
-//! | `write_budget` | who gets the write budget, and who gives it back |
+//! | `admission` | PURE: every rule by which a request starts, waits or is refused |
+//! | `facts` | gathers what those rules read |
+//! | `stalled_groups` | finds the groups that make no progress, and the writes that they give back |
+//! | `waiting` | the queues for a newer map, a delay and the write budget |
+//! | `fairness` | the queues of greedy sessions while another guest is delayed |
 //! | `forwarding` | those that another shard of this node has to answer, or another node for a client that cannot reach it |
 //! | `copies` | copies that were taken on and wait for their source |
 //! | `local_files` | data files that a mount on this machine reads by itself |
@@ -19,58 +17,53 @@
 //! then happen in one step of the machine (design 4.2, 4.4); every request is answered once, or its connection has ended.
 //! Must not know: how a machine decides, frames and sockets.
 
-mod budget_queue;
+mod admission;
 pub(crate) mod copies;
+mod facts;
 mod fairness;
 mod forwarding;
-mod full_journals;
 pub(crate) mod local_files;
 pub(crate) mod repair_reads;
 pub(crate) mod request;
 pub(crate) mod stalled_groups;
-mod stopped_groups;
-pub(crate) mod waiting;
-mod write_budget;
+mod waiting;
 
 use super::answers::flush::FlushPart;
 use super::answers::{Answer, Kind, Pending, Share};
-use super::disks::pacing::Slot;
-use super::disks::room;
 use super::groups::Machines;
 use super::host::Host;
-use super::rights::run::Stage;
-use crate::mutants::{Mutant, planted};
-use budget_queue::BudgetQueue;
+use admission::{Facts, Pass, Queue, Reason, Route, Verdict, decide, stays_below_minimum};
 use copies::Copies;
 use fairness::Fairness;
-use forwarding::{Forwarding, is_for_sibling};
-use full_journals::FullJournals;
-use request::{REPAIR_SESSION, Request, Speaker};
+use forwarding::Forwarding;
+use request::{REPAIR_SESSION, Request};
 use stalled_groups::StalledGroups;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use stopped_groups::StoppedGroups;
-use waiting::{Full, Waiting, delay_under_pressure, must_wait};
+use waiting::{End, Full, Waiting};
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest, FlushRequest, SentAllRequest};
 use weft_proto::scrub::ScrubRequest;
-use weft_replication::{ClientRequest, TICK_INTERVAL};
-use weft_types::error::NotServing;
+use weft_replication::{ClientRequest, RequestToken};
 use weft_types::fair_queue::Load;
-use weft_types::limits::{MAP_WAIT_TIMEOUT, MAX_HELD_REQUESTS};
-use weft_types::map::{ClusterMap, NodeState};
-use weft_types::{BootTime, DataError, Lineage, SessionId};
+use weft_types::limits::MAP_WAIT_TIMEOUT;
+use weft_types::{BootTime, DataError, DiskId, Lineage, PgId, SessionId};
 
-const BELOW_MINIMUM: DataError = DataError::NotServing { reason: NotServing::BelowMinimum };
-const OVERLOADED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
+/// Within the time after which a client sends a request again.
+const BUDGET_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) struct Requests<H: Host> {
+    /// For a newer map, or the end of a delay.
     waiting: Waiting<Request<H::Replier>>,
+    /// A write that was refused instead would pause at its client while newer ones take the budget.
+    budget_queue: Waiting<Request<H::Replier>>,
     pub(crate) copies: Copies<H::Replier>,
     fairness: Fairness<Request<H::Replier>>,
     forwarding: Forwarding,
-    stopped: StoppedGroups,
     stalled: StalledGroups,
-    full_journals: FullJournals,
-    budget_queue: BudgetQueue<H::Replier>,
+    /// Groups led here that can acknowledge no write.
+    below_minimum_since: BTreeMap<PgId, BootTime>,
+    journal_full_since: BTreeMap<DiskId, BootTime>,
+    has_free_journal: bool,
     /// For the scrub, which takes them at the end of the turn.
     pub(crate) for_scrub: Vec<(ScrubRequest, Answer<H::Replier>)>,
     /// How much data of writes may be worked on at a time.
@@ -82,13 +75,14 @@ impl<H: Host> Requests<H> {
     pub(crate) fn new(held_bytes: usize, limit_bytes: usize) -> Self {
         Self {
             waiting: Waiting::new(held_bytes),
+            budget_queue: Waiting::new(held_bytes / 2),
             copies: Copies::default(),
             fairness: Fairness::default(),
             forwarding: Forwarding::default(),
-            stopped: StoppedGroups::default(),
             stalled: StalledGroups::default(),
-            full_journals: FullJournals::default(),
-            budget_queue: BudgetQueue::new(held_bytes / 2),
+            below_minimum_since: BTreeMap::new(),
+            journal_full_since: BTreeMap::new(),
+            has_free_journal: false,
             for_scrub: Vec::new(),
             limit_bytes,
         }
@@ -99,86 +93,47 @@ impl<H: Host> Requests<H> {
         self.fairness.ask_for(session, window, now);
     }
 
-    /// Starts what waited for the write budget or for its session's window; whether there was any.
-    pub(crate) fn release_in_turn(&mut self, machines: &mut Machines<'_, H>) -> bool {
-        let mut any = self.release_for_budget(machines);
-        if machines.answers.finished.is_empty() && !self.fairness.is_active() {
-            return any;
-        }
-        let now = machines.host.now();
-        machines.answers.finished.drain(..).for_each(|share| self.fairness.finished(share, now));
-        while let Some((share, request)) = self.fairness.next(now) {
-            self.give_to_machine(machines, request, Some(share));
-            any = true;
-        }
-        any
-    }
-
-    /// Looks at a request now, or holds it until that is allowed.
-    pub(crate) fn admit(&mut self, machines: &mut Machines<'_, H>, mut request: Request<H::Replier>) {
+    /// Starts, queues or refuses a request that has just arrived.
+    pub(crate) fn admit(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>) {
         machines.counters.requests += 1;
-        let reason = match machines.run.stage {
-            Stage::Running => None,
-            Stage::Unregistered => Some(NotServing::NoLease),
-            Stage::Stopping | Stage::Stopped => Some(NotServing::Stopping),
-        };
-        if let Some(reason) = reason {
-            return refuse(machines, request, DataError::NotServing { reason });
-        }
-        let (version, bytes) = (request.body.map_version(), request.payload.len());
-        if version > machines.map.version() && !planted(Mutant::IgnoreMapVersion) {
-            // Design 4.2: a node behind the map that a request names waits for it.
-            machines.counters.requests_waited_for_map += 1;
-            let deadline = machines.host.now() + MAP_WAIT_TIMEOUT;
-            let held = self.waiting.for_map(version, deadline, bytes, request);
-            return refuse_overloaded(machines, held);
-        }
-        if request.new_write_to().is_some_and(|pg| self.stopped.refuses(pg, || machines.host.now())) {
-            return refuse(machines, request, BELOW_MINIMUM);
-        }
-        if self.is_for_stalled_group(&request) {
-            return refuse(machines, request, OVERLOADED);
-        }
-        let written = request.body.pg().filter(|_| request.kind() == Kind::Write);
-        let paced = match written.map(|pg| machines.book_write(pg, request.body.asked_by().0, bytes)) {
-            Some(Slot::At(at)) => Some(at.since(machines.host.now())),
-            Some(Slot::TooLate) => {
-                return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
-            }
-            Some(Slot::Now) | None => None,
-        };
-        if let Some(delay) = paced.max(slowing(machines, &request)) {
-            if self.is_for_full_journal(machines, &request) {
-                return refuse(machines, request, OVERLOADED);
-            }
-            machines.counters.requests_slowed += 1;
-            let now = machines.host.now();
-            request.slowed = Some(now);
-            let held = self.waiting.for_time(now + delay, bytes, request);
-            return refuse_overloaded(machines, held);
-        }
-        self.start(machines, request);
+        self.submit(machines, request, Pass::Arrival, None);
     }
 
-    /// Looks at those that have waited long enough.
+    /// Submits the requests again whose map has come, or whose delay is over.
     pub(crate) fn release(&mut self, machines: &mut Machines<'_, H>) {
         if self.waiting.is_empty() {
             return;
         }
         let now = machines.host.now();
         for mut request in self.waiting.released(machines.map.version(), now) {
-            let full = pressure(machines, &request).is_some_and(must_wait);
             let waited = now.since(*request.slowed.get_or_insert(now));
-            if full && waited < MAP_WAIT_TIMEOUT {
-                let bytes = request.payload.len();
-                let held = self.waiting.for_time(now + TICK_INTERVAL, bytes, request);
-                refuse_overloaded(machines, held);
-            } else if full {
-                refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
-            } else {
-                self.start(machines, request);
-            }
+            self.submit(machines, request, Pass::AfterDelay(waited), None);
         }
+    }
+
+    /// At the end of a turn: ends the stalls that are over, and submits the requests again that now fit into the write budget or their
+    /// session's window. Returns whether there was any.
+    pub(crate) fn release_in_turn(&mut self, machines: &mut Machines<'_, H>) -> bool {
+        for (token, error) in machines.answers.late.drain(..) {
+            self.stalled.answered(token, error.as_ref(), machines.host.now());
+        }
+        let mut any = false;
+        while let budget = self.budget(machines)
+            && let Some(request) = self.budget_queue.first_if_fits(|bytes| budget.fits(bytes))
+        {
+            self.submit(machines, request, Pass::AfterBudget, None);
+            any = true;
+        }
+        if machines.answers.finished.is_empty() && !self.fairness.is_active() {
+            return any;
+        }
+        let now = machines.host.now();
+        machines.answers.finished.drain(..).for_each(|share| self.fairness.finished(share, now));
+        while let Some((share, request)) = self.fairness.next(now) {
+            self.submit(machines, request, Pass::AfterWindow, Some(share));
+            any = true;
+        }
+        any
     }
 
     /// When the next one is released by time.
@@ -187,54 +142,46 @@ impl<H: Host> Requests<H> {
         self.waiting.next_release().into_iter().chain(paused.flatten()).min()
     }
 
-    /// Every `TICK_INTERVAL`: refuses those whose map has not come in time, and the writes of groups that have stopped.
+    /// Every `TICK_INTERVAL`: gives back the started writes of groups that are below their minimum or stalled, and refuses the requests
+    /// that have waited too long.
     pub(crate) fn expire(&mut self, machines: &mut Machines<'_, H>) {
-        self.fairness.tick(machines.host.now());
-        if !self.stopped.is_empty() {
-            // One that has its place in the log keeps it, and its client is answered from there when it asks again (design 5.8).
-            for token in machines.answers.writes_to(|pg| self.stopped.refuses(pg, || machines.host.now())) {
-                machines.answers.reply(token, Err(BELOW_MINIMUM), machines.counters);
+        let now = machines.host.now();
+        self.fairness.tick(now);
+        if !self.below_minimum_since.is_empty() {
+            let is_refused =
+                |pg| self.below_minimum_since.get(&pg).is_some_and(|at| stays_below_minimum(now.since(*at)));
+            for token in machines.answers.writes_to(is_refused) {
+                give_back(machines, token, Reason::BelowMinimum);
             }
         }
-        self.reclaim_budget(machines);
-        for request in self.waiting.expired(machines.host.now()) {
-            refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
+        self.find_full_journals(machines);
+        let mut writes = Vec::new();
+        // Without a lease no group could use the budget.
+        if self.stalled.bounds.is_much(machines.answers.len(), machines.answers.bytes())
+            && machines.run.lease.is_held(now)
+        {
+            // The clients of a group below its minimum are told that reason.
+            writes
+                .extend(machines.answers.new_writes().filter(|(_, pg, _)| !self.below_minimum_since.contains_key(pg)));
+        }
+        for token in self.stalled.look(&writes, now) {
+            give_back(machines, token, Reason::StalledGroup);
+        }
+        while let Some(request) = self.budget_queue.first_if_expired(now) {
+            refuse_for(machines, request, Reason::WriteBudget);
+        }
+        for request in self.waiting.expired(now) {
+            refuse_for(machines, request, Reason::NewerMap);
         }
     }
 
     /// Refuses whatever waits, because the node stops.
     pub(crate) fn refuse_all(&mut self, machines: &mut Machines<'_, H>) {
-        let queued = std::iter::from_fn(|| self.budget_queue.pop());
-        for request in self.waiting.all().into_iter().chain(self.fairness.all(machines.host.now())).chain(queued) {
-            refuse(machines, request, DataError::NotServing { reason: NotServing::Stopping });
+        let queues = [self.waiting.all(), self.fairness.all(machines.host.now()), self.budget_queue.all()];
+        for request in queues.into_iter().flatten() {
+            refuse_for(machines, request, Reason::Stopping);
         }
         self.copies.refuse_queued(machines.counters);
-    }
-
-    /// Measures how much data of writes this node works on at a time: what its memory allows, and its part of what every
-    /// journal has room for beside its committed entries. A checkpoint frees only those, so a journal full of others, each
-    /// waiting for room in the next one's, would never be freed.
-    pub(crate) fn limit_clients(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) {
-        let nodes = map.nodes.iter().filter(|node| node.state != NodeState::Removed).count().max(1);
-        let shards = if planted(Mutant::JournalPartPerShard) { 1 } else { usize::from(machines.settings.shards) };
-        let journal = machines.disks.all().map(|(_, disk)| disk.store.journal_bytes()).min();
-        let part = journal.map_or(usize::MAX, |bytes| room::under_way_bytes(bytes) as usize / nodes / shards);
-        let part = if planted(Mutant::NoJournalBound) { usize::MAX } else { part };
-        self.limit_bytes = machines.settings.memory.client_bytes.min(part);
-        self.stalled.bounds = stalled_groups::Bounds {
-            large_bytes: self.room_for_large_requests(),
-            // Well below the share of a journal from which writers are slowed down.
-            given_back_bytes: journal.map_or(0, |bytes| bytes as usize / 3 / shards),
-            probe_bytes: machines.settings.memory.held_bytes / 2,
-        };
-    }
-
-    /// At every new map.
-    pub(crate) fn find_stopped_groups(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) {
-        self.stalled.keep_only(|pg| machines.map.leading.contains_key(&pg));
-        if !planted(Mutant::StoppedGroupKeepsRoom) {
-            self.stopped.take_in(map, machines.map, machines.host.now());
-        }
     }
 
     /// What large writes of clients may take, so that they wait at their clients: refused ones would have come in vain. The rest is for small
@@ -243,45 +190,68 @@ impl<H: Host> Requests<H> {
         self.limit_bytes / 4 * 3
     }
 
-    /// Gives a request to its machine, to the shard that has that, or to the queue of its session.
-    fn start(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>) {
+    /// Gathers the facts of a request, and carries out the verdict on them. A request has a `share` once it is past its window.
+    fn submit(
+        &mut self,
+        machines: &mut Machines<'_, H>,
+        request: Request<H::Replier>,
+        pass: Pass,
+        share: Option<Share>,
+    ) {
+        let facts = self.facts(machines, &request, pass);
+        self.apply_rules(machines, request, &facts, share);
+    }
+
+    fn apply_rules(
+        &mut self,
+        machines: &mut Machines<'_, H>,
+        mut request: Request<H::Replier>,
+        facts: &Facts,
+        share: Option<Share>,
+    ) {
+        let (verdict, bytes, is_arrival) = (decide(facts), facts.payload_bytes, facts.pass == Pass::Arrival);
         let (session, _) = request.body.asked_by();
-        let is_for_sibling = is_for_sibling(machines, &request);
-        let is_unchecked = is_for_sibling && planted(Mutant::ForwardForAnySession);
-        // The primary takes this node's word, and may know a session that is not known here yet.
-        let is_unknown = request.is_relayed && session != REPAIR_SESSION && !machines.map.owners.contains_key(&session);
-        if is_unknown && !planted(Mutant::RelayUnknownSession) {
-            return refuse(machines, request, DataError::NotPrimary { known: machines.map.version() });
+        if let Some(pg) = request.write_to().filter(|_| is_arrival && verdict.takes_pacing_slot()) {
+            machines.book_write(pg, session, bytes);
         }
-        if !speaks_for(machines, request.from, session) && !is_unchecked {
-            machines.counters.requests_of_other_sessions += 1;
-            return refuse(machines, request, DataError::Malformed);
-        }
-        let ((queued, _), bytes) = (self.fairness.waiting(), request.payload.len());
-        if bytes > 0 && !self.gets_budget(machines, &request) {
-            return self.wait_for_budget(machines, request);
-        }
-        if is_for_sibling && self.forwarding.is_full() {
-            machines.counters.requests_without_room += 1;
-            return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
-        }
-        if is_for_sibling {
-            return self.forwarding.start(machines, request);
-        }
-        let Some(load) = request.load().filter(|_| self.fairness.is_active() && queued < MAX_HELD_REQUESTS) else {
-            return self.give_to_machine(machines, request, None);
+        let queue = match verdict {
+            Verdict::Start(Route::Local) => return self.give_to_machine(machines, request, share),
+            Verdict::Start(Route::Forward) => return self.forwarding.start(machines, request),
+            Verdict::Refuse(reason) => return refuse_for(machines, request, reason),
+            Verdict::Wait(queue) => queue,
         };
-        match self.fairness.offer(session, load, bytes, request, machines.host.now()) {
-            Some((share, request)) => self.give_to_machine(machines, request, Some(share)),
-            None => machines.counters.requests_queued_for_fairness += 1,
+        let now = machines.host.now();
+        let (held, reason_if_full) = match queue {
+            Queue::Map => {
+                machines.counters.requests_waited_for_map += 1;
+                let version = request.body.map_version();
+                (self.waiting.for_map(version, now + MAP_WAIT_TIMEOUT, bytes, request), Reason::NewerMap)
+            }
+            Queue::Delay(delay) => {
+                machines.counters.requests_slowed += u64::from(is_arrival);
+                request.slowed.get_or_insert(now);
+                (self.waiting.for_time(now + delay, bytes, request), Reason::FullJournal)
+            }
+            Queue::Budget => {
+                // New writes wait for the end of a replay, so a replayed one goes first.
+                let end = if facts.is_new_write { End::Back } else { End::Front };
+                (self.budget_queue.for_turn(end, now + BUDGET_WAIT_TIMEOUT, bytes, request), Reason::WriteBudget)
+            }
+            Queue::Window(load) => {
+                return match self.fairness.offer(session, load, bytes, request, now) {
+                    Some((share, request)) => {
+                        self.apply_rules(machines, request, &Facts { pass: Pass::AfterWindow, ..*facts }, Some(share));
+                    }
+                    None => machines.counters.requests_queued_for_fairness += 1,
+                };
+            }
+        };
+        if let Err(Full(request)) = held {
+            refuse_for(machines, request, reason_if_full);
         }
     }
 
     fn give_to_machine(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, share: Option<Share>) {
-        // The group may have stalled while the request waited.
-        if self.is_for_stalled_group(&request) {
-            return refuse(machines, request, OVERLOADED);
-        }
         let (kind, bytes) = (request.kind(), request.payload.len());
         let (session, operation) = request.body.asked_by();
         let (what, written) = (request.body.name(), request.new_write_to());
@@ -344,7 +314,7 @@ impl<H: Host> Requests<H> {
         machines.request(pg, token, request.on(lineage));
         if written.is_some() && self.stalled.contains(pg) && machines.answers.awaits(token) {
             self.stalled.probe_with((token, pg, bytes), machines.host.now());
-            machines.answers.reply(token, Err(OVERLOADED), machines.counters);
+            give_back(machines, token, Reason::StalledGroup);
         }
     }
 }
@@ -355,33 +325,19 @@ pub(crate) fn refuse<H: Host>(machines: &mut Machines<'_, H>, request: Request<H
     request.answer.send(Err(error));
 }
 
-fn refuse_overloaded<H: Host>(machines: &mut Machines<'_, H>, held: Result<(), Full<Request<H::Replier>>>) {
-    if let Err(Full(request)) = held {
-        refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
+fn refuse_for<H: Host>(machines: &mut Machines<'_, H>, request: Request<H::Replier>, reason: Reason) {
+    match reason {
+        Reason::ForeignSession => machines.counters.requests_of_other_sessions += 1,
+        Reason::WriteBudget | Reason::ForwardingFull => machines.counters.requests_without_room += 1,
+        _ => {}
     }
+    refuse(machines, request, reason.error(machines.map.version()));
 }
 
-/// A write to a disk whose journal is filling up is held back (design 6).
-fn slowing<H: Host>(machines: &Machines<'_, H>, request: &Request<H::Replier>) -> Option<Duration> {
-    delay_under_pressure(pressure(machines, request)?)
-}
-
-/// How full the journal is that a write goes to.
-fn pressure<H: Host>(machines: &Machines<'_, H>, request: &Request<H::Replier>) -> Option<f64> {
-    if request.kind() != Kind::Write {
-        return None;
-    }
-    let disk = machines.map.leading.get(&request.body.pg()?)?;
-    Some(machines.disks.get(*disk)?.journal_share())
-}
-
-/// By the certificate of who asks (W5). A session that is not listed is the machine's to refuse, as fenced.
-fn speaks_for<H: Host>(machines: &Machines<'_, H>, from: Speaker, session: SessionId) -> bool {
-    match from {
-        Speaker::Node => true,
-        Speaker::Client(_) if planted(Mutant::AnyOwner) => true,
-        Speaker::Client(owner) => machines.map.owners.get(&session).is_none_or(|known| *known == owner),
-    }
+/// Refuses a write that its primary has. If it has a place in the log it keeps it, and its client is answered from there when it asks
+/// again (design 5.8).
+fn give_back<H: Host>(machines: &mut Machines<'_, H>, token: RequestToken, reason: Reason) {
+    machines.answers.reply(token, Err(reason.error(machines.map.version())), machines.counters);
 }
 
 /// Asks every group that a flush names; their answers are gathered.

@@ -32,8 +32,6 @@ pub(crate) struct Request<R> {
     pub(crate) received: Instant,
     /// Since when it is held back because a journal fills up.
     pub(super) slowed: Option<BootTime>,
-    /// It has had its place in the queue for the write budget.
-    pub(super) has_queued: bool,
 }
 
 impl<R> Request<R> {
@@ -43,7 +41,7 @@ impl<R> Request<R> {
             body => (body, false),
         };
         let (body, payload) = expanded(body, payload);
-        Self { body, payload, answer, from, is_relayed, received: Instant::now(), slowed: None, has_queued: false }
+        Self { body, payload, answer, from, is_relayed, received: Instant::now(), slowed: None }
     }
 
     pub(super) fn kind(&self) -> Kind {
@@ -57,10 +55,14 @@ impl<R> Request<R> {
         }
     }
 
+    /// The group of a write.
+    pub(super) fn write_to(&self) -> Option<PgId> {
+        self.body.pg().filter(|_| self.kind() == Kind::Write)
+    }
+
     /// The group of a write that was never acknowledged.
     pub(super) fn new_write_to(&self) -> Option<PgId> {
-        let is_new = self.kind() == Kind::Write && !matches!(self.body.bare(), DataRequest::Again(_));
-        self.body.pg().filter(|_| is_new)
+        self.write_to().filter(|_| !matches!(self.body.bare(), DataRequest::Again(_)))
     }
 
     /// Of a guest's read or write. Nothing else waits for fairness.

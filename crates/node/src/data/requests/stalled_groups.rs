@@ -109,10 +109,6 @@ impl StalledGroups {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.stalls.is_empty()
-    }
-
     pub(super) fn contains(&self, pg: PgId) -> bool {
         self.stalls.contains_key(&pg)
     }

@@ -1,10 +1,9 @@
-//! Requests that have to wait before they may be looked at: for a newer map, or because a journal fills up.
+//! A queue of requests that wait for a newer map, for the end of a delay, or for their turn.
 //!
 //! Guarantees: a request that names a newer map than the applied one is not looked at before that map is (design 4.2);
-//! both queues are bounded in number, bytes and time. Must not know: what a request is.
+//! the queue is bounded in number, bytes and time. Must not know: what a request is.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 use weft_types::limits::MAX_HELD_REQUESTS;
 use weft_types::{BootTime, MapVersion};
 
@@ -13,6 +12,14 @@ use weft_types::{BootTime, MapVersion};
 enum Until {
     Map(MapVersion),
     Time(BootTime),
+    Turn,
+}
+
+/// Where a request joins the queue.
+#[derive(Clone, Copy)]
+pub(super) enum End {
+    Front,
+    Back,
 }
 
 struct Held<T> {
@@ -44,24 +51,45 @@ impl<T> Waiting<T> {
         bytes: usize,
         item: T,
     ) -> Result<(), Full<T>> {
-        self.hold(Held { until: Until::Map(version), deadline, bytes, item })
+        self.hold(End::Back, Held { until: Until::Map(version), deadline, bytes, item })
     }
 
     pub(crate) fn for_time(&mut self, release: BootTime, bytes: usize, item: T) -> Result<(), Full<T>> {
         // It is released by time, so its deadline is the release itself.
-        self.hold(Held { until: Until::Time(release), deadline: release, bytes, item })
+        self.hold(End::Back, Held { until: Until::Time(release), deadline: release, bytes, item })
+    }
+
+    pub(super) fn for_turn(&mut self, end: End, deadline: BootTime, bytes: usize, item: T) -> Result<(), Full<T>> {
+        self.hold(end, Held { until: Until::Turn, deadline, bytes, item })
+    }
+
+    pub(super) fn first_if_fits(&mut self, fits: impl FnOnce(usize) -> bool) -> Option<T> {
+        self.first_if(|held| fits(held.bytes))
+    }
+
+    pub(super) fn first_if_expired(&mut self, now: BootTime) -> Option<T> {
+        self.first_if(|held| held.deadline <= now)
+    }
+
+    fn first_if(&mut self, wanted: impl FnOnce(&mut Held<T>) -> bool) -> Option<T> {
+        let held = self.held.pop_front_if(wanted)?;
+        self.bytes -= held.bytes;
+        Some(held.item)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    fn hold(&mut self, held: Held<T>) -> Result<(), Full<T>> {
+    fn hold(&mut self, end: End, held: Held<T>) -> Result<(), Full<T>> {
         if self.held.len() >= MAX_HELD_REQUESTS || self.bytes + held.bytes > self.limit_bytes {
             return Err(Full(held.item));
         }
         self.bytes += held.bytes;
-        self.held.push_back(held);
+        match end {
+            End::Front => self.held.push_front(held),
+            End::Back => self.held.push_back(held),
+        }
         Ok(())
     }
 
@@ -70,6 +98,7 @@ impl<T> Waiting<T> {
         self.take(|held| match held.until {
             Until::Map(version) => version <= applied,
             Until::Time(release) => release <= now,
+            Until::Turn => false,
         })
     }
 
@@ -87,7 +116,7 @@ impl<T> Waiting<T> {
     pub(crate) fn next_release(&self) -> Option<BootTime> {
         let time = |held: &Held<T>| match held.until {
             Until::Time(release) => Some(release),
-            Until::Map(_) => None,
+            Until::Map(_) | Until::Turn => None,
         };
         self.held.iter().filter_map(time).min()
     }
@@ -107,29 +136,6 @@ impl<T> Waiting<T> {
         }
         taken
     }
-}
-
-/// Share of the journal's room for clients (`room`) from which writers are slowed down, and from which they wait.
-const SLOW_FROM: f64 = 0.7;
-const STOP_AT: f64 = 1.0;
-/// The delay of a write when the journal is all but full: long against a write, short against any timeout.
-const LONGEST_DELAY: Duration = Duration::from_millis(100);
-
-/// How long a write is held back at this share of it (design 6: slow writers down gradually). Rises with the
-/// square, so that the first slowing is hardly felt and a stand-still is not needed.
-#[must_use]
-pub(crate) fn delay_under_pressure(fraction: f64) -> Option<Duration> {
-    if fraction <= SLOW_FROM {
-        return None;
-    }
-    let share = ((fraction - SLOW_FROM) / (STOP_AT - SLOW_FROM)).min(1.0);
-    Some(LONGEST_DELAY.mul_f64(share * share))
-}
-
-/// Whether a write has to wait whatever it has waited already.
-#[must_use]
-pub(crate) fn must_wait(fraction: f64) -> bool {
-    fraction >= STOP_AT
 }
 
 #[cfg(test)]
@@ -175,12 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn writers_are_slowed_gradually() {
-        assert_eq!(delay_under_pressure(0.7), None);
-        let some = delay_under_pressure(0.8).unwrap();
-        let more = delay_under_pressure(0.9).unwrap();
-        assert!(some < more && more <= LONGEST_DELAY);
-        assert!(!must_wait(0.99) && must_wait(1.0));
-        assert_eq!(delay_under_pressure(2.0), Some(LONGEST_DELAY));
+    fn a_turn_comes_only_to_the_first_in_the_queue() {
+        let mut waiting = Waiting::new(LIMIT);
+        for (end, bytes) in [(End::Back, 2), (End::Back, 1), (End::Front, 3)] {
+            assert!(waiting.for_turn(end, MS(100), bytes, bytes).is_ok());
+        }
+        assert_eq!(waiting.first_if_fits(|bytes| bytes < 3), None);
+        assert_eq!(waiting.first_if_fits(|bytes| bytes == 3), Some(3));
+        assert_eq!([99, 100].map(|ms| waiting.first_if_expired(MS(ms))), [None, Some(2)]);
+        assert!(waiting.for_turn(End::Back, MS(100), LIMIT - 1, 0).is_ok(), "bytes were not given back");
     }
 }
