@@ -1,10 +1,7 @@
 //! A small deterministic harness for this crate: replicas on modelled disks, a modelled metadata group, a network that
-//! delays, loses, doubles and reorders across connections, clients, and oracles. One seed decides everything.
+//! delays, loses, doubles and reorders across connections. The scenarios script it; random runs are the job of `weft-sim`.
 
-mod fuzz;
-mod keeping;
 mod meta;
-mod oracle;
 mod scenarios;
 mod store;
 mod world;

@@ -261,11 +261,6 @@ impl ModelStore {
         }
     }
 
-    /// Whether no cut of the log can take the chunk away.
-    pub fn has_committed_chunk(&self, chunk: ChunkId) -> bool {
-        self.chunk_version(chunk).is_some_and(|version| version <= self.state.committed)
-    }
-
     pub fn has_lost_hash(&self, chunk: ChunkId, block: u16) -> bool {
         self.lost_hashes.as_ref().is_some_and(|lost| lost.contains(&(chunk, block)))
     }

@@ -106,7 +106,6 @@ pub struct World {
     /// A disk has lost durable entries. Without that, every divergence follows an accepted loss.
     pub has_reverted: bool,
     next_token: u64,
-    pub trim_percent: u64,
     /// Of every disk, as the map says. With 0 a resync leaves no headroom.
     pub capacity_bytes: u64,
     pub network_us: u64,
@@ -140,7 +139,6 @@ impl World {
             can_save_diverged: true,
             has_reverted: false,
             next_token: 0,
-            trim_percent: 0,
             capacity_bytes: 0,
             network_us: 100,
             read_us: 100,
@@ -534,11 +532,7 @@ impl World {
             }
             Pending::Tick(node) => {
                 self.schedule(50_000, Pending::Tick(node));
-                let trim = self.random.chance(self.trim_percent);
                 if let Some(sim) = self.nodes.get_mut(&node).filter(|s| s.replica.is_some()) {
-                    if trim {
-                        sim.store.trim();
-                    }
                     sim.store.checkpoint();
                     if self.now_us.is_multiple_of(4) {
                         self.sync(node);

@@ -164,7 +164,12 @@ fn zeros_and_a_write_into_a_part_of_them_come_one_after_the_other() {
             world.read_us = 20_000;
             let half = |operation, chunk_index| write_bytes(S, operation, 0, (chunk_index, 0), BLOCK_SIZE / 2, 7);
             let requests = [half(3, 0), zeros_of(4, 0, (0, 1)), zeros_of(5, 1, (0, 1)), half(6, 1)];
-            let tokens = requests.map(|request| world.request(request));
+            // In this order, whatever the network's delays.
+            let tokens = requests.map(|request| {
+                let token = world.request(request);
+                world.run_ms(1);
+                token
+            });
             for token in tokens {
                 holds("answered", matches!(answer(&mut world, token, 1000), Some(Ok(_))))?;
             }

@@ -24,10 +24,11 @@ mod rewrites;
 mod sets;
 mod truncation;
 
-use super::fuzz::{converged, filled};
 use super::meta::disk;
 use super::world::{PG, World};
 use crate::{ClientRequest, Event, Mutant, Reply, Report, RequestToken};
+use bytes::Bytes;
+use std::collections::BTreeMap;
 use weft_proto::data::{Contents, DiscardRequest, FillRequest, ReadRequest, TruncateRequest, WriteRequest};
 use weft_proto::replication::{Envelope, Message};
 use weft_types::map::MemberState;
@@ -45,6 +46,10 @@ type Verdict = Result<(), String>;
 
 fn chunk(index: u32) -> ChunkId {
     ChunkId { object: ObjectId(1), index: ChunkIndex(index) }
+}
+
+fn filled(value: u64, bytes: usize) -> Bytes {
+    Bytes::from(value.to_le_bytes().repeat(bytes / 8))
 }
 
 fn write_of(session: u64, operation: u64, low_water: u64, at: (u32, u32), value: u64) -> ClientRequest {
@@ -169,6 +174,37 @@ fn certify(script: impl Fn(Option<Mutant>) -> Verdict + std::panic::RefUnwindSaf
         let caught = std::panic::catch_unwind(|| script(Some(*mutant))).map_or(true, |verdict| verdict.is_err());
         assert!(caught, "{mutant:?} goes unnoticed");
     }
+}
+
+/// All in-sync replicas hold the same chunks, block by block, with the same ends and generations.
+fn converged(world: &World) -> Verdict {
+    let mut first = None;
+    for (node, sim) in &world.nodes {
+        let in_sync = world.meta.record.member(disk(*node)).is_some_and(weft_types::Member::is_level);
+        if !in_sync {
+            continue;
+        }
+        let contents: BTreeMap<_, _> = sim
+            .store
+            .chunks_map()
+            .iter()
+            .filter(|(_, c)| !c.blocks.is_empty())
+            .map(|(id, c)| (*id, (c.blocks.iter().map(|(b, (_, h))| (*b, *h)).collect::<Vec<_>>(), c.generation)))
+            .collect();
+        match &first {
+            None => first = Some((*node, contents)),
+            Some((other, expected)) if *expected != contents => {
+                for (id, chunk) in &contents {
+                    if expected.get(id) != Some(chunk) {
+                        return Err(format!("{node} and {other} differ in {id}:\n{chunk:?}\n{:?}", expected.get(id)));
+                    }
+                }
+                return Err(format!("{node} lacks chunks that {other} has"));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// C misses writes to several chunks, and no journal goes back to them.
