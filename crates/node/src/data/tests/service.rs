@@ -184,7 +184,7 @@ async fn a_flood_of_writes() -> Result<(), String> {
     for write in writes.collect::<Vec<_>>() {
         while !write.is_finished() {
             // Its writes would wait for two minutes.
-            if let Some(event) = cluster.events().into_iter().find(|event| event.contains("given up")) {
+            if let Some(event) = cluster.events().into_iter().find(|event| event.contains("out of service")) {
                 return Err(event);
             }
             sleep(Duration::from_millis(20)).await;
@@ -192,7 +192,7 @@ async fn a_flood_of_writes() -> Result<(), String> {
         unanswered.extend(write.await.unwrap().err());
     }
     let told = cluster.events();
-    if !unanswered.is_empty() || told.iter().any(|event| event.contains("given up")) {
+    if !unanswered.is_empty() || told.iter().any(|event| event.contains("out of service")) {
         return Err(format!("{} writes without an answer: {:?}; {told:?}", unanswered.len(), unanswered.first()));
     }
     cluster.until_all_level().await;
