@@ -108,7 +108,7 @@ impl<'d, D: Disk> Volume<'d, D> {
             for (chunk, summary, _) in best.disk.chunks(pg, None) {
                 let start_bytes = u64::from(chunk.index.0) * u64::from(self.chunk_size.bytes());
                 let generation = summary.generation.without_tidy_mark();
-                // A chunk that was only reserved claims no end, and one that has lost its trailer may be full.
+                // A chunk that was only reserved claims no end, and one that has lost its version may be full.
                 let end_bytes = match summary.end_bytes {
                     0 if summary.version.epoch.0 == 0 => start_bytes + u64::from(self.chunk_size.bytes()),
                     0 => 0,

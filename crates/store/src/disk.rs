@@ -92,7 +92,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn was_used(&self) -> bool {
         true
     }
-    /// Reserves space for a byte range and extends the file over it.
+    /// Reserves space for a byte range and extends the file over it. Changes no byte of the file.
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Takes the space of a byte range; it reads as zeros, whatever was there, and writing into it needs no more space.
     fn zero(&self, offset: u64, length: u64) -> io::Result<()>;

@@ -336,7 +336,11 @@ impl DiskFile for RealFile {
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         match fs::fallocate(&self.file, FallocateFlags::empty(), offset, length) {
-            Err(Errno::OPNOTSUPP) => zero_fill(self, offset, length),
+            // The range may hold data, or get them from another thread meanwhile. So only the part behind the file's end is written.
+            Err(Errno::OPNOTSUPP) => {
+                let start = self.len()?.max(offset);
+                zero_fill(self, start, (offset + length).saturating_sub(start))
+            }
             other => Ok(other?),
         }
     }

@@ -46,6 +46,17 @@ impl Mounted {
         Some(Self { root, _directory: directory })
     }
 
+    /// It has no `fallocate` at all. `None` when the test is skipped.
+    fn ramfs() -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            weft_types::test_notes::skipped("a file system needs root");
+            return None;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        run(Command::new("mount").args(["-t", "ramfs", "ramfs"]).arg(directory.path()));
+        Some(Self { root: directory.path().to_owned(), _directory: directory })
+    }
+
     fn disk(&self, name: &str) -> AnyDisk {
         std::fs::create_dir(self.root.join(name)).unwrap();
         AnyDisk::new(RealDisk::new(self.root.join(name)).unwrap())
@@ -154,4 +165,28 @@ fn a_disk_that_was_unmounted_leaves_its_mountpoint_empty() {
     disk.make_dirs("data/below").unwrap();
     assert_eq!(disk.list("data").unwrap().len(), 1);
     assert_eq!(std::fs::read_dir(&mounted.root).unwrap().count(), 0);
+}
+
+#[test]
+fn without_fallocate_a_sparse_copy_keeps_its_data_and_a_deletion_returns_the_space() {
+    let Some(mounted) = Mounted::ramfs() else { return };
+    let mut store = super::model::fresh(&mounted.disk("disk"), &config());
+    for index in 0..CHUNKS {
+        let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), 0, 16, 7);
+        store.append(pg(0), &[&entry]).unwrap();
+        store.set_committed(pg(0), entry.header.position).unwrap();
+    }
+    store.checkpoint_now().unwrap();
+    run(Command::new("cp").args(["-r", "--sparse=always", "disk", "copy"]).current_dir(&mounted.root));
+    let copy = AnyDisk::new(RealDisk::new(mounted.root.join("copy")).unwrap());
+    let (mut store, _) = Store::open(copy.clone(), expected(), config()).unwrap();
+    assert_readable(&store, 16);
+    let data_bytes = || -> u64 {
+        let files = copy.list("data").unwrap().into_iter().map(|entry| format!("data/{}", entry.name));
+        files.map(|path| copy.open(&path, OpenMode::ReadOnly).unwrap().allocated_bytes().unwrap().unwrap()).sum()
+    };
+    assert!(data_bytes() > 0);
+    commit(&mut store, weft_types::Effect::DeleteObject { object: weft_types::ObjectId(1) });
+    store.checkpoint_now().unwrap();
+    assert_eq!(data_bytes(), 0);
 }
