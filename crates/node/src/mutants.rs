@@ -25,6 +25,8 @@ weft_types::planted_bugs! {
     FullJournalKeepsBudget,
     /// A write that fits into the write budget overtakes one that waits for it (design 5.14).
     OvertakeForBudget,
+    /// A request that is refused past its session's window keeps its share of that window (design 5.14).
+    RefusalKeepsShare,
     /// Any member of the cluster speaks for any session at the data port (W5).
     AnyOwner,
     /// The certificate of a removed node goes on to open everything (W5).

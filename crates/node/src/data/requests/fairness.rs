@@ -103,7 +103,9 @@ impl<T> Fairness<T> {
     /// Takes out everything.
     pub(super) fn all(&mut self, now: BootTime) -> Vec<T> {
         self.windows = Windows::default();
-        std::iter::from_fn(|| self.next(now)).map(|(_, request)| request).collect()
+        let (shares, requests): (Vec<_>, _) = std::iter::from_fn(|| self.next(now)).unzip();
+        shares.into_iter().for_each(|share| self.finished(share, now));
+        requests
     }
 }
 

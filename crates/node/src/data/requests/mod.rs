@@ -32,6 +32,7 @@ use super::answers::flush::FlushPart;
 use super::answers::{Answer, Kind, Pending, Share};
 use super::groups::Machines;
 use super::host::Host;
+use crate::mutants::{Mutant, planted};
 use admission::{Facts, Pass, Queue, Reason, Route, Verdict, decide, stays_below_minimum};
 use copies::Copies;
 use fairness::Fairness;
@@ -96,7 +97,7 @@ impl<H: Host> Requests<H> {
     /// Starts, queues or refuses a request that has just arrived.
     pub(crate) fn admit(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>) {
         machines.counters.requests += 1;
-        self.submit(machines, request, Pass::Arrival, None);
+        self.submit(machines, request, Pass::Arrival);
     }
 
     /// Submits the requests again whose map has come, or whose delay is over.
@@ -107,7 +108,7 @@ impl<H: Host> Requests<H> {
         let now = machines.host.now();
         for mut request in self.waiting.released(machines.map.version(), now) {
             let waited = now.since(*request.slowed.get_or_insert(now));
-            self.submit(machines, request, Pass::AfterDelay(waited), None);
+            self.submit(machines, request, Pass::AfterDelay(waited));
         }
     }
 
@@ -121,7 +122,7 @@ impl<H: Host> Requests<H> {
         while let budget = self.budget(machines)
             && let Some(request) = self.budget_queue.first_if_fits(|bytes| budget.fits(bytes))
         {
-            self.submit(machines, request, Pass::AfterBudget, None);
+            self.submit(machines, request, Pass::AfterBudget);
             any = true;
         }
         if machines.answers.finished.is_empty() && !self.fairness.is_active() {
@@ -130,7 +131,8 @@ impl<H: Host> Requests<H> {
         let now = machines.host.now();
         machines.answers.finished.drain(..).for_each(|share| self.fairness.finished(share, now));
         while let Some((share, request)) = self.fairness.next(now) {
-            self.submit(machines, request, Pass::AfterWindow, Some(share));
+            let facts = self.facts(machines, &request, Pass::AfterWindow);
+            self.submit_with_share(machines, request, &facts, share);
             any = true;
         }
         any
@@ -190,16 +192,24 @@ impl<H: Host> Requests<H> {
         self.limit_bytes / 4 * 3
     }
 
-    /// Gathers the facts of a request, and carries out the verdict on them. A request has a `share` once it is past its window.
-    fn submit(
+    /// Gathers the facts of a request, and carries out the verdict on them.
+    fn submit(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, pass: Pass) {
+        let facts = self.facts(machines, &request, pass);
+        self.apply_rules(machines, request, &facts, &mut None);
+    }
+
+    /// Carries out the verdict on a request that is past its window. One that reaches a machine takes the share and keeps it until it is
+    /// answered. The share of any other request goes back to the window here.
+    fn submit_with_share(
         &mut self,
         machines: &mut Machines<'_, H>,
         request: Request<H::Replier>,
-        pass: Pass,
-        share: Option<Share>,
+        facts: &Facts,
+        share: Share,
     ) {
-        let facts = self.facts(machines, &request, pass);
-        self.apply_rules(machines, request, &facts, share);
+        let mut share = Some(share);
+        self.apply_rules(machines, request, facts, &mut share);
+        machines.answers.finished.extend(share.filter(|_| !planted(Mutant::RefusalKeepsShare)));
     }
 
     fn apply_rules(
@@ -207,7 +217,7 @@ impl<H: Host> Requests<H> {
         machines: &mut Machines<'_, H>,
         mut request: Request<H::Replier>,
         facts: &Facts,
-        share: Option<Share>,
+        share: &mut Option<Share>,
     ) {
         let (verdict, bytes, is_arrival) = (decide(facts), facts.payload_bytes, facts.pass == Pass::Arrival);
         let (session, _) = request.body.asked_by();
@@ -240,7 +250,7 @@ impl<H: Host> Requests<H> {
             Queue::Window(load) => {
                 return match self.fairness.offer(session, load, bytes, request, now) {
                     Some((share, request)) => {
-                        self.apply_rules(machines, request, &Facts { pass: Pass::AfterWindow, ..*facts }, Some(share));
+                        self.submit_with_share(machines, request, &Facts { pass: Pass::AfterWindow, ..*facts }, share);
                     }
                     None => machines.counters.requests_queued_for_fairness += 1,
                 };
@@ -251,7 +261,12 @@ impl<H: Host> Requests<H> {
         }
     }
 
-    fn give_to_machine(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, share: Option<Share>) {
+    fn give_to_machine(
+        &mut self,
+        machines: &mut Machines<'_, H>,
+        request: Request<H::Replier>,
+        share: &mut Option<Share>,
+    ) {
         let (kind, bytes) = (request.kind(), request.payload.len());
         let (session, operation) = request.body.asked_by();
         let (what, written) = (request.body.name(), request.new_write_to());
@@ -309,7 +324,8 @@ impl<H: Host> Requests<H> {
             DataRequest::Presence { pg, chunk, .. } => (pg, ClientRequest::Presence { chunk }),
         };
         let span = tracing::debug_span!("request", what, %session, %operation, %pg);
-        let pending = Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share).writing_to(written);
+        let pending =
+            Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share.take()).writing_to(written);
         let token = machines.answers.expect(pending, machines.counters);
         machines.request(pg, token, request.on(lineage));
         if written.is_some() && self.stalled.contains(pg) && machines.answers.awaits(token) {

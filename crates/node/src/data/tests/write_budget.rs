@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::data::{DataReply, DataRequest, WriteRequest};
 use weft_types::error::NotServing;
+use weft_types::fair_queue::Load;
 use weft_types::{
     AckMode, BLOCK_SIZE, ChunkId, ChunkIndex, DataError, ObjectId, OperationId, Origin, SessionId, SessionOwner,
     TruncateGeneration,
@@ -63,6 +64,13 @@ impl Bench {
         rooms.requests.admit(&mut rooms.machines, request);
         self.node.settle();
         answered
+    }
+
+    /// Another session asks for a window that one write of two blocks fills.
+    fn narrow_the_window(&mut self) {
+        let now = self.node.host.now();
+        let (rooms, _) = self.node.rooms();
+        rooms.requests.ask_for_window(SessionId(self.session.0 + 1), Load::of_request(2 * BLOCK_SIZE), now);
     }
 
     fn tick_after(&mut self, time: Duration) {
@@ -120,6 +128,28 @@ fn a_group_on_a_hung_disk_gives_the_budget_back_and_serves_again_with_the_disk()
     };
     assert!(gives_back(None));
     assert!(!gives_back(Some(Mutant::StalledGroupKeepsBudget)), "the planted bug has no effect");
+}
+
+#[test]
+fn a_write_that_is_refused_past_its_window_leaves_the_window_free() {
+    let next_write_waits = |mutant| {
+        let mut bench = Bench::new(mutant);
+        bench.narrow_the_window();
+        let writes = [bench.write(1, 2), bench.write(2, 1)];
+        assert_eq!(bench.node.counters.requests_queued_for_fairness, 1);
+        bench.tick_after(Duration::ZERO);
+        bench.tick_after(STALLED_AFTER);
+        assert!(writes.into_iter().all(is_refused));
+        bench.let_the_disk_work();
+        bench.narrow_the_window();
+        let next = bench.write(2, 1);
+        bench.let_the_disk_work();
+        let has_waited = bench.node.counters.requests_queued_for_fairness > 1;
+        assert!(has_waited || is_written(next));
+        has_waited
+    };
+    assert!(!next_write_waits(None));
+    assert!(next_write_waits(Some(Mutant::RefusalKeepsShare)), "the planted bug has no effect");
 }
 
 /// Design 13.3.
