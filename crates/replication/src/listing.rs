@@ -30,9 +30,9 @@ impl Selection {
         let mut seen = view.chunks_from(after.unwrap_or(ChunkId::FIRST), CHUNKS_PER_STEP + 2);
         seen.retain(|(chunk, _)| Some(*chunk) != after);
         let last = (seen.len() > CHUNKS_PER_STEP).then(|| seen[CHUNKS_PER_STEP - 1].0);
-        let is_selected = |(chunk, version): &(ChunkId, Option<LogPosition>)| {
+        let is_selected = |(chunk, version): &(ChunkId, LogPosition)| {
             self.is_all
-                || self.changed_since.is_some_and(|since| version.is_none_or(|version| version > since))
+                || self.changed_since.is_some_and(|since| *version > since)
                 || self.tails.get(&chunk.object).is_some_and(|first| chunk.index >= *first)
         };
         (seen.into_iter().take(CHUNKS_PER_STEP).filter(is_selected).map(|(chunk, _)| chunk).collect(), last)

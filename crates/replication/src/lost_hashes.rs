@@ -16,7 +16,7 @@ pub(crate) struct LostHashes {
 impl LostHashes {
     /// The next few, if it is time to look.
     pub fn next(&mut self, cx: &Context<'_>) -> Vec<ChunkId> {
-        if cx.clock.now < self.next_look || !cx.view.takes_rewrites() {
+        if cx.clock.now < self.next_look {
             return Vec::new();
         }
         self.next_look = cx.clock.now + LOST_HASHES_INTERVAL;

@@ -73,17 +73,15 @@ weft_types::planted_bugs! {
     BehindIsLoss,
     /// A read fails when it has more bad blocks than attempts (6, reads).
     FewRepairsARead,
-    /// A primary that cannot withdraw fails reads which another member could serve (decision 0059).
+    /// An outvoted primary that cannot withdraw fails reads which another member could serve (decision 0059).
     DamagedReaderLeadsOn,
-    /// A member whose disk has lost what it knew of a chunk goes on as if nothing were (decision 0059).
-    DamagedStays,
-    /// It goes also when the others are not enough for writes to go on (decision 0059).
+    /// An outvoted replica withdraws also when the others are not enough for writes to go on (decision 0059).
     WithdrawAlways,
-    /// A primary leads on although a resync waits for a chunk whose hashes it has lost (decision 0059).
+    /// An outvoted primary leads on although a resync waits for a chunk whose hashes it has lost (decision 0059).
     DamagedSourceLeadsOn,
-    /// Who is about to give way because of that answers meanwhile that a block is lost (decision 0059).
+    /// An outvoted primary that is about to yield answers meanwhile that a block is lost (decision 0059).
     CorruptBeforeYield,
-    /// Who takes no part any more does not say so (decision 0059).
+    /// A secondary that has withdrawn does not say so (decision 0059).
     WithdrawSilently,
     /// A write is admitted whatever room the members have (5.10).
     AdmitWithoutCredits,

@@ -76,7 +76,7 @@ pub const RESYNC_COMPARISON_BYTES: u64 = 32 << 10;
 pub const RESYNC_UNPACED_COMPARISONS: u64 = 64;
 /// A question of a resync that was not answered is asked again.
 pub const RESYNC_RETRY: Duration = Duration::from_secs(1);
-/// A primary that has lost the hashes of a chunk to copy gives way after this long. Two such members would take turns all the time otherwise.
+/// An outvoted primary that has lost the hashes of a chunk to copy gives way after this long. Two such members would take turns all the time otherwise.
 pub const DAMAGED_SOURCE_PATIENCE: Duration = Duration::from_secs(4);
 /// A resync without progress for this long is begun anew with a new handshake.
 pub const RESYNC_STALL: Duration = Duration::from_secs(5);

@@ -59,14 +59,10 @@ pub trait StoreView {
     /// Likewise, whether all are holes that hide the layers below.
     fn has_only_holes(&self, chunk: ChunkId) -> bool;
     fn removed_since(&self, position: LogPosition) -> Changes;
-    /// Whether the disk has lost what it knew of some chunk. Cheap when it has not.
-    fn is_damaged(&self) -> bool;
-    /// Whether a digest tells which blocks have lost their hashes, and an entry that rewrites one makes it known again.
-    fn takes_rewrites(&self) -> bool;
     /// At most so many chunks from this one on, in order, of which hashes may be lost. Cheap when there is none.
     fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId>;
-    /// At most so many chunks from this one on, in order, with their versions. A chunk that has lost its hashes may have none.
-    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)>;
+    /// At most so many chunks from this one on, in order, with their versions.
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, LogPosition)>;
     /// The latest truncate generation that the group knows of the object, by a cut or by a write. `None` when it holds
     /// nothing of it.
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration>;

@@ -1,23 +1,17 @@
-//! When a member takes no part in its group, because its disk has lost what it knew of a chunk (decision 0059).
-//! In disk format 5, `lost_hashes` takes the place of that.
+//! When an outvoted replica takes no part in its group, so that it is resynced in full (decision 0059).
 //!
-//! Nothing tells what the blocks of such a chunk have to be, so no repair of a block may believe another member. A resync
-//! may: its source is level, and what the target has counts for nothing. Guarantees: whoever withdraws leaves enough level members
-//! for writes to go on, as of its map. Must not know: how it is copied to afterwards.
+//! Guarantees: a replica that withdraws leaves enough up-to-date replicas for writes to go on, as of its map. Must not know: how it is
+//! resynced afterwards.
 
 use crate::core::Context;
 use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
 use weft_types::{DataError, DiskId, Member};
 
-pub(crate) fn needs_copying(cx: &Context<'_>) -> bool {
-    cx.core.is_outvoted || (!cx.view.takes_rewrites() && cx.view.is_damaged() && !planted(Mutant::DamagedStays))
-}
-
-/// Whether this member has to be copied to, and others can do without it: they take it out of the set as one that is silent, and it
+/// Whether this member is outvoted, and others can do without it: they take it out of the set as one that is silent, and it
 /// answers again when it is out.
 pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
-    if !needs_copying(cx) {
+    if !cx.core.is_outvoted {
         return false;
     }
     let Some(map) = &cx.core.map else { return false };
@@ -32,8 +26,8 @@ pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
     others >= usize::from(map.record.min_in_sync).max(1)
 }
 
-/// What a client is told when no member can give a block. Who is about to withdraw does not know that: what it has to be is what this
-/// member has lost. The client asks again, and another one answers.
+/// What a client is told when no member can give a block. A primary that is about to withdraw cannot know that, because its own hash
+/// may be the wrong one. The client asks again, and another one answers.
 pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
     if withdraws(cx) && !planted(Mutant::CorruptBeforeYield) {
         DataError::NotServing { reason: NotServing::Moving }
@@ -44,7 +38,7 @@ pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
 
 /// As [`unreadable`], when another member gave the block and it stays bad here. That member can serve it, also where this one has to stay in the set.
 pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
-    let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !planted(Mutant::DamagedReaderLeadsOn);
+    let is_cured_by_yield = cx.core.is_outvoted && !withdraws(cx) && !planted(Mutant::DamagedReaderLeadsOn);
     match is_cured_by_yield.then(|| give_way(cx)) {
         None => unreadable(cx),
         Some(true) => DataError::NotServing { reason: NotServing::Moving },

@@ -15,7 +15,7 @@ use crate::events::{ReadOutcome, ReadTicket};
 use crate::lost_hashes::LostHashes;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::RESYNC_PARALLEL_CHUNKS;
-use crate::withdrawal::{needs_copying, withdraws};
+use crate::withdrawal::withdraws;
 use answers::{BlockReads, BlocksAsked, answer_blocks, fetch, list};
 use intake::Intake;
 use weft_proto::replication::{
@@ -484,9 +484,9 @@ fn epoch_of_primary(message: &Message) -> Option<Epoch> {
     }
 }
 
-/// How far this member was complete. One that has lost what it knew of a chunk and does not count is compared with all that there is.
+/// How far this member was complete. One that is outvoted and does not count is compared with all that there is.
 fn complete_to(cx: &Context<'_>) -> Option<LogPosition> {
     let me = cx.core.config.disk;
     let counts = cx.core.map.as_ref().and_then(|map| map.record.member(me)).is_some_and(Member::is_in_sync);
-    if !counts && needs_copying(cx) { Some(LogPosition::ZERO) } else { cx.core.saved.complete_to }
+    if !counts && cx.core.is_outvoted { Some(LogPosition::ZERO) } else { cx.core.saved.complete_to }
 }

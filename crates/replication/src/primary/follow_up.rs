@@ -83,7 +83,7 @@ impl Primary {
     /// Repairs a block, if there is one to repair.
     pub(super) fn repair(&mut self, cx: &mut Context<'_>, bad: Option<(ChunkId, BadBlock)>, then: Then) {
         let Some((chunk, bad)) = bad else { return };
-        if bad.expected.is_none() && cx.view.takes_rewrites() {
+        if bad.expected.is_none() {
             let error = self.await_rewrite(cx, chunk, bad);
             self.after_repair(cx, Some(Ended { then, result: Err(error) }));
             return self.rewrite(cx);

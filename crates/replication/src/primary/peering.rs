@@ -224,7 +224,7 @@ fn promised(peer: &Peer) -> Option<&Promised> {
     }
 }
 
-/// Who has lost what it knew of a chunk lets another one lead, if it can.
+/// A primary that gives way asks for an up-to-date replica to lead, if there is one.
 pub(super) fn hand_over(cx: &mut Context<'_>, phase: Phase, members: &Members, set_changes: &mut SetChanges) -> bool {
     if !gives_way(cx) {
         return false;

@@ -167,6 +167,7 @@ impl Repairs {
         let repair = self.repairs.get_mut(&id).filter(|repair| repair.seen == Seen::Looking)?;
         match outcome {
             ReadOutcome::Done { bad, .. } => match bad.into_iter().next() {
+                // Its hash may have been lost since the first read. Only an up-to-date replica is asked then.
                 Some(bad) => {
                     (repair.bad, repair.seen) = (bad, Seen::UnderTheLock);
                     self.go_on(cx, needs, id)

@@ -76,12 +76,10 @@ pub struct ModelStore {
     /// The disk has room for so many blocks, and tells so instead of `credits`.
     pub capacity_blocks: Option<u64>,
     pub bad: BTreeSet<(ChunkId, u16)>,
-    /// Nothing is known of bad blocks but that they are bad.
-    pub bad_blocks_lack_hashes: bool,
-    /// Of these chunks nothing is known that the journal does not tell.
-    pub unknown_chunks: BTreeSet<ChunkId>,
-    /// The blocks whose hashes are lost. `None`: the store takes no rewrites.
-    pub lost_hashes: Option<BTreeSet<(ChunkId, u16)>>,
+    /// A bad block stays bad when it is repaired.
+    pub drops_repairs: bool,
+    /// The blocks whose hashes are lost.
+    pub lost_hashes: BTreeSet<(ChunkId, u16)>,
     /// The hashes of these chunks are not in memory.
     pub cold: BTreeSet<ChunkId>,
 }
@@ -93,12 +91,11 @@ impl ModelStore {
 
     fn push(&mut self, record: Record) {
         self.state.apply(&record);
-        let chunks = &self.state.chunks;
-        self.unknown_chunks.retain(|chunk| chunks.contains_key(chunk));
-        if let (Some(lost), Record::Append(entry)) = (&mut self.lost_hashes, &record) {
+        if let Record::Append(entry) = &record {
             let written = crate::scope::Scope::of(&entry.header.effect);
             let block_of = |chunk, block| crate::scope::Scope::Blocks(chunk, BlockRange::new(BlockIndex(block), 1));
-            lost.retain(|&(chunk, block)| written.is_none_or(|written| !written.conflicts(block_of(chunk, block))));
+            self.lost_hashes
+                .retain(|&(chunk, block)| written.is_none_or(|written| !written.conflicts(block_of(chunk, block))));
         }
         self.records.push(record);
         self.ends.push(self.state.end);
@@ -262,7 +259,7 @@ impl ModelStore {
     }
 
     pub fn has_lost_hash(&self, chunk: ChunkId, block: u16) -> bool {
-        self.lost_hashes.as_ref().is_some_and(|lost| lost.contains(&(chunk, block)))
+        self.lost_hashes.contains(&(chunk, block))
     }
 
     pub fn read(&self, chunk: ChunkId, range: BlockRange) -> ReadOutcome {
@@ -270,10 +267,10 @@ impl ModelStore {
         let mut bad = Vec::new();
         for (at, block) in range.blocks().enumerate() {
             let held = self.state.chunks.get(&chunk).and_then(|c| c.blocks.get(&block.0));
-            if self.unknown_chunks.contains(&chunk) || self.has_lost_hash(chunk, block.0) {
+            if self.has_lost_hash(chunk, block.0) {
                 bad.push(BadBlock { object: chunk.object, block, expected: None });
             } else if self.bad.contains(&(chunk, block.0)) {
-                let hash = held.map(|(_, hash)| *hash).filter(|_| !self.bad_blocks_lack_hashes);
+                let hash = held.map(|(_, hash)| *hash);
                 bad.push(BadBlock { object: chunk.object, block, expected: hash });
             } else if let Some((data, _)) = held {
                 bytes[at * BLOCK_SIZE..(at + 1) * BLOCK_SIZE].copy_from_slice(data);
@@ -283,7 +280,9 @@ impl ModelStore {
     }
 
     pub fn repair(&mut self, chunk: ChunkId, block: BlockIndex, hash: BlockHash, bytes: &Bytes) {
-        self.bad.remove(&(chunk, block.0));
+        if !self.drops_repairs {
+            self.bad.remove(&(chunk, block.0));
+        }
         let held = self.state.chunks.get(&chunk).and_then(|c| c.blocks.get(&block.0));
         assert_eq!(held.map(|(b, h)| (b.clone(), *h)), Some((bytes.clone(), hash)), "repaired with other bytes");
     }
@@ -515,24 +514,13 @@ impl StoreView for ModelStore {
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
         assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk)?;
-        if self.unknown_chunks.contains(&chunk) {
-            return Some(ChunkDigest::all_unknown(held.end_bytes, held.generation));
-        }
         let stored = |block: u16| BlockState::decode(held.blocks.get(&block).map(|(_, hash)| *hash));
         let state = |block: u16| if self.has_lost_hash(chunk, block) { BlockState::Unknown } else { stored(block) };
         Some(ChunkDigest::new((0..super::CHUNK_BLOCKS).map(state).collect(), held.end_bytes, held.generation))
     }
 
-    fn is_damaged(&self) -> bool {
-        self.unknown_chunks.iter().any(|chunk| self.has_chunk(*chunk))
-    }
-
-    fn takes_rewrites(&self) -> bool {
-        self.lost_hashes.is_some()
-    }
-
     fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId> {
-        let chunks: BTreeSet<ChunkId> = self.lost_hashes.iter().flatten().map(|(chunk, _)| *chunk).collect();
+        let chunks: BTreeSet<ChunkId> = self.lost_hashes.iter().map(|(chunk, _)| *chunk).collect();
         chunks.range(from..).copied().take(limit).collect()
     }
 
@@ -563,8 +551,8 @@ impl StoreView for ModelStore {
         Changes { chunks, removed, memory }
     }
 
-    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)> {
-        self.state.chunks.range(from..).take(limit).map(|(id, chunk)| (*id, Some(chunk.version))).collect()
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, LogPosition)> {
+        self.state.chunks.range(from..).take(limit).map(|(id, chunk)| (*id, chunk.version)).collect()
     }
 
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration> {

@@ -153,19 +153,16 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
         let info = self.store.chunk_info(self.pg, chunk)?;
-        let all_unknown = ChunkDigest::all_unknown(info.end_bytes, info.generation);
         let hashes = self.store.block_hashes(self.pg, chunk);
         let Ok(hashes) = hashes
             .inspect_err(|error| tracing::warn!(pg = %self.pg, %chunk, %error, "the hashes of a chunk cannot be read"))
         else {
-            return Some(all_unknown);
+            return Some(ChunkDigest::all_unknown(info.end_bytes, info.generation));
         };
-        let takes_rewrites = self.takes_rewrites();
-        if takes_rewrites && (hashes.damaged || self.store.has_lost_hashes(self.pg, chunk)) {
+        if hashes.damaged || self.store.has_lost_hashes(self.pg, chunk) {
             self.store.review_lost_hashes(self.pg, chunk);
         }
-        let is_usable = takes_rewrites || !hashes.damaged;
-        Some(if is_usable { ChunkDigest::new(hashes.blocks, hashes.end_bytes, hashes.generation) } else { all_unknown })
+        Some(ChunkDigest::new(hashes.blocks, hashes.end_bytes, hashes.generation))
     }
 
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16 {
@@ -197,14 +194,6 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         }
     }
 
-    fn is_damaged(&self) -> bool {
-        self.store.seems_damaged(self.pg)
-    }
-
-    fn takes_rewrites(&self) -> bool {
-        true
-    }
-
     fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId> {
         self.store.chunks_with_lost_hashes(self.pg, from, limit)
     }
@@ -221,10 +210,9 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         self.store.is_full(self.pg, chunk)
     }
 
-    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)> {
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, LogPosition)> {
         let chunks = self.store.chunks_from(self.pg, from, limit).unwrap_or_default().into_iter();
-        let has_version = |chunk| self.takes_rewrites() || !self.store.has_lost_hashes(self.pg, chunk);
-        chunks.map(|(chunk, info)| (chunk, has_version(chunk).then_some(info.version))).collect()
+        chunks.map(|(chunk, info)| (chunk, info.version)).collect()
     }
 
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration> {

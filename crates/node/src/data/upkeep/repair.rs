@@ -158,10 +158,7 @@ fn has_hope<N: Access>(node: &N, damaged: &[BadBlock], until: BootTime) -> bool 
     let Some(&BadBlock { key, .. }) = damaged.first() else { return false };
     node.act(|rooms| {
         let machines = &rooms.machines;
-        let is_rewritten = machines.disks.get(key.disk).is_some();
-        machines.host.now() < until
-            && machines.groups.groups.get(&key).is_some_and(|group| !group.others.is_empty())
-            && (is_rewritten || damaged.iter().any(|bad| bad.expected.is_some()))
+        machines.host.now() < until && machines.groups.groups.get(&key).is_some_and(|group| !group.others.is_empty())
     })
 }
 

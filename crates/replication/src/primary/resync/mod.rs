@@ -24,7 +24,6 @@ use crate::listing::Selection;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
-use crate::withdrawal::needs_copying;
 use bytes::Bytes;
 use copying::Copying;
 use turns::Turns;
@@ -404,7 +403,7 @@ impl Run {
             return true;
         }
         let is_blocked = self.copying.blocked_since.is_some_and(|since| now.since(since) >= RESYNC_STALL);
-        let passes_on = is_blocked && cx.view.takes_rewrites() && !planted(Mutant::BlockedResyncKeepsTurn);
+        let passes_on = is_blocked && !planted(Mutant::BlockedResyncKeepsTurn);
         passes_on && turns.pass_on(needs.members, self.target, now)
     }
 
@@ -417,11 +416,11 @@ impl Run {
             Stage::ListingOwn { after } => self.list_own(cx, needs, after),
             Stage::ListingRemoved { after } => self.list_removed(cx, after),
             Stage::Listing { .. } if asks_again => self.ask_listing(cx, needs),
-            // It cannot withdraw before the target is level, and cannot make it level (decision 0059).
+            // An outvoted primary cannot withdraw before the target is up to date, and its lost hashes block the resync (decision 0059).
             Stage::Copying if self.copying.has_met_damage && now.since(self.began) >= DAMAGED_SOURCE_PATIENCE => {
                 let other =
                     needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());
-                if let Some(other) = other.filter(|_| needs_copying(cx) && !planted(Mutant::DamagedSourceLeadsOn)) {
+                if let Some(other) = other.filter(|_| cx.core.is_outvoted && !planted(Mutant::DamagedSourceLeadsOn)) {
                     needs.set_changes.ask(cx, SetChange::Yield { to: other.disk });
                 }
             }

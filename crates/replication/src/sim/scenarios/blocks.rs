@@ -2,26 +2,6 @@
 
 use super::*;
 
-/// The first block is 5, durable, and known to be so by all.
-fn store_a_block(world: &mut World) -> Result<(), String> {
-    put(world, 1, (0, 0), 5)?;
-    insist(world, &flush_of(S))?;
-    world.run_ms(300);
-    Ok(())
-}
-
-/// Neither the journal nor the disk tells the hashes of the first chunk any more.
-fn lose_all_hashes(world: &mut World, node: NodeId) {
-    let store = &mut world.nodes.get_mut(&node).unwrap().store;
-    store.trim();
-    store.unknown_chunks.insert(chunk(0));
-}
-
-fn is_copied_to(world: &mut World, node: NodeId, within_ms: u64) -> Result<(), String> {
-    let whole = |w: &World| in_sync(w, node) && w.nodes[&node].store.unknown_chunks.is_empty();
-    holds("it is copied to", world.run_until(within_ms, whole))
-}
-
 #[test]
 fn repair_from_stale() {
     certify(
@@ -37,10 +17,14 @@ fn repair_from_stale() {
             world.start(C, true);
             holds("C syncs", world.run_until(3000, |w| state(w, C) == MemberState::Syncing))?;
             world.run_ms(200);
-            let store = &mut world.nodes.get_mut(&A).unwrap().store;
-            store.bad.insert((chunk(0), 0));
-            store.bad_blocks_lack_hashes = true;
-            let got = ask(&mut world, read_of(T, (0, 0)), 5000);
+            world.nodes.get_mut(&A).unwrap().store.bad.insert((chunk(0), 0));
+            let read_us = std::mem::replace(&mut world.read_us, 400_000);
+            let read = world.request(read_of(T, (0, 0)));
+            world.run_ms(1);
+            world.read_us = read_us;
+            // A hash that the first read finds lost is rewritten. This one is lost before the repair reads the block again.
+            world.nodes.get_mut(&A).unwrap().store.lost_hashes.insert((chunk(0), 0));
+            let got = answer(&mut world, read, 5000);
             let ask_again = DataError::NotServing { reason: weft_types::error::NotServing::Overloaded };
             expect("C is not asked, and B may have it", got, Some(Err(ask_again)))?;
             world.lose = None;
@@ -97,119 +81,6 @@ fn a_block_is_lost_when_every_member_that_lives_says_so() {
     }
 }
 
-/// A disk has lost what it knew of a chunk, as its next process finds. While it leads nobody can read the chunk, and no repair of a
-/// block may believe another member, so another one leads; whichever it is, it leaves the set and is copied to (decision 0059).
-#[test]
-fn a_member_that_has_lost_its_hashes_is_copied_to() {
-    certify(
-        |mutant| {
-            for node in [A, B] {
-                let mut world = serving(3, 3, mutant);
-                store_a_block(&mut world)?;
-                world.crash(node);
-                lose_all_hashes(&mut world, node);
-                world.start(node, true);
-                is_copied_to(&mut world, node, 15_000)?;
-                expect("it is read", value_at(&mut world, (0, 0))?, 5)?;
-                heal_and_converge(&mut world)?;
-                world.meta.begin_move(disk(node));
-                world.broadcast_map();
-                holds("it leads", world.run_until(5000, |w| w.meta.record.primary == Some(disk(node))))?;
-                expect("it has it", value_at(&mut world, (0, 0))?, 5)?;
-            }
-            Ok(())
-        },
-        &[Mutant::DamagedStays],
-    );
-}
-
-/// Simulator, seed 12327: nobody wrote, so nobody missed the member that took no part. And when somebody writes, the write does not
-/// wait for as long as one does that waits for a silent member.
-#[test]
-fn who_withdraws_says_so() {
-    certify(
-        |mutant| {
-            for writes in [false, true] {
-                let mut world = serving(3, 3, mutant);
-                store_a_block(&mut world)?;
-                lose_all_hashes(&mut world, B);
-                if writes {
-                    let written = ask(&mut world, write_of(S, 2, 0, (1, 0), 6), 1000);
-                    expect("a write meanwhile", written, Some(Ok(Reply::Written)))?;
-                }
-                is_copied_to(&mut world, B, 5000)?;
-                heal_and_converge(&mut world)?;
-            }
-            Ok(())
-        },
-        &[Mutant::DamagedStays, Mutant::WithdrawSilently],
-    );
-}
-
-/// Simulator, seed 592: a primary finds the hashes of a chunk lost. Others have the block, and one of them leads
-/// soon.
-#[test]
-fn who_gives_way_says_of_no_block_that_it_is_lost() {
-    certify(
-        |mutant| {
-            let mut world = serving(3, 3, mutant);
-            store_a_block(&mut world)?;
-            lose_all_hashes(&mut world, A);
-            // A write of a part reads the rest of its block.
-            for request in [read_of(T, (0, 0)), write_bytes(S, 2, 0, (0, 0), 512, 6)] {
-                for _ in 0..60 {
-                    match ask(&mut world, request.clone(), 500) {
-                        Some(Ok(_)) => break,
-                        Some(Err(DataError::Corrupt)) => return Err("others have it".to_owned()),
-                        _ => world.run_ms(100),
-                    }
-                }
-            }
-            expect("what is read", value_at(&mut world, (0, 0))?, 6)?;
-            heal_and_converge(&mut world)
-        },
-        &[Mutant::CorruptBeforeYield],
-    );
-}
-
-/// The others are not enough for writes to go on, so it stays, and serves what it has.
-#[test]
-fn a_member_that_has_lost_its_hashes_stays_while_it_is_needed() {
-    certify(
-        |mutant| {
-            let mut world = serving(3, 3, mutant);
-            put(&mut world, 1, (0, 0), 5)?;
-            put(&mut world, 2, (1, 0), 6)?;
-            insist(&mut world, &flush_of(S))?;
-            world.run_ms(300);
-            world.crash(C);
-            holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
-            world.crash(A);
-            lose_all_hashes(&mut world, A);
-            world.start(A, true);
-            // The write that is answered is on two disks.
-            let still = |w: &World| w.meta.record.member(disk(A)).is_some_and(weft_types::Member::is_level);
-            let mut level = true;
-            for at in 0..600 {
-                if at == 100 {
-                    let written = ask(&mut world, write_of(S, 3, 3, (1, 0), 7), 1000);
-                    expect("a write meanwhile", written, Some(Ok(Reply::Written)))?;
-                }
-                world.run_ms(10);
-                level &= still(&world);
-            }
-            holds("it stays level", level)?;
-            expect("it is read", value_at(&mut world, (1, 0))?, 7)?;
-            // With C there are enough.
-            world.start(C, true);
-            is_copied_to(&mut world, A, 30_000)?;
-            expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
-            heal_and_converge(&mut world)
-        },
-        &[Mutant::WithdrawAlways],
-    );
-}
-
 #[test]
 fn a_read_gets_all_its_bad_blocks_repaired() {
     const BAD_BLOCKS: u16 = 10;
@@ -231,45 +102,6 @@ fn a_read_gets_all_its_bad_blocks_repaired() {
             }
         },
         &[Mutant::FewRepairsARead],
-    );
-}
-
-/// Simulator, seed 106193.
-#[test]
-fn a_primary_that_has_to_stay_lets_another_member_serve_what_it_has_lost() {
-    certify(
-        |mutant| {
-            for request in [read_of(T, (0, 0)), write_bytes(S, 2, 0, (0, 0), 512, 5)] {
-                let mut world = serving(3, 3, mutant);
-                world.crash(C);
-                holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
-                store_a_block(&mut world)?;
-                lose_all_hashes(&mut world, A);
-                insist(&mut world, &request)?;
-                expect("what is read", value_at(&mut world, (0, 0))?, 5)?;
-                holds("A stays in the set", in_sync(&world, A))?;
-            }
-            Ok(())
-        },
-        &[Mutant::DamagedReaderLeadsOn],
-    );
-}
-
-#[test]
-fn a_primary_that_cannot_copy_a_chunk_lets_another_member_do_it() {
-    certify(
-        |mutant| {
-            let mut world = serving(3, 3, mutant);
-            world.crash(C);
-            holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
-            store_a_block(&mut world)?;
-            lose_all_hashes(&mut world, A);
-            world.start(C, true);
-            holds("C is copied to", world.run_until(30_000, |w| in_sync(w, C)))?;
-            expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
-            heal_and_converge(&mut world)
-        },
-        &[Mutant::DamagedSourceLeadsOn],
     );
 }
 

@@ -87,12 +87,11 @@ fn a_prune_keeps_the_blocks_that_show_through_the_upper_layer() {
 fn a_prune_keeps_the_blocks_below_lost_hashes_until_those_are_rewritten() {
     let script = |mutant| {
         let (world, second) = (&mut serving(3, 3, mutant), (0, BLOCK_SIZE as u32));
-        world.nodes.values_mut().for_each(|node| node.store.lost_hashes = Some([].into()));
         put(world, 1, (0, 0), 1)?;
         put(world, 2, second, 1)?;
         insist(world, &above(write_of(S, 3, 0, (0, 0), 2)))?;
         let upper = ChunkId { object: chunk(0).object.in_layer(UPPER), ..chunk(0) };
-        world.nodes.get_mut(&A).unwrap().store.lost_hashes = Some([(upper, 0), (upper, 1)].into());
+        world.nodes.get_mut(&A).unwrap().store.lost_hashes = [(upper, 0), (upper, 1)].into();
         tidy(world, TidyWay::Prune(Reach::All))?;
         expect("the block that shows", value_at(world, second)?, 1)?;
 

@@ -23,6 +23,7 @@ mod resync;
 mod rewrites;
 mod sets;
 mod truncation;
+mod withdrawal;
 
 use super::meta::disk;
 use super::world::{PG, World};

@@ -6,10 +6,9 @@ use std::ops::Range;
 
 const BLOCK: u32 = BLOCK_SIZE as u32;
 
-/// Of disk format 5. Block `n` of chunk 0 has the value `n + 10`, but for block 1, which is absent.
+/// Block `n` of chunk 0 has the value `n + 10`, but for block 1, which is absent.
 fn written(members: u64, mutant: Option<Mutant>) -> Result<World, String> {
     let mut world = serving(members, members, mutant);
-    world.nodes.values_mut().for_each(|node| node.store.lost_hashes = Some([].into()));
     for block in (0..u32::from(CHUNK_BLOCKS)).filter(|block| *block != 1) {
         put(&mut world, u64::from(block) + 1, (0, block * BLOCK), u64::from(block) + 10)?;
     }
@@ -18,12 +17,12 @@ fn written(members: u64, mutant: Option<Mutant>) -> Result<World, String> {
 }
 
 fn lose_hashes(world: &mut World, node: NodeId, blocks: Range<u16>) {
-    let lost = world.nodes.get_mut(&node).unwrap().store.lost_hashes.as_mut().unwrap();
+    let lost = &mut world.nodes.get_mut(&node).unwrap().store.lost_hashes;
     lost.extend(blocks.map(|block| (chunk(0), block)));
 }
 
 fn lost_blocks(world: &World) -> usize {
-    world.nodes.values().map(|node| node.store.lost_hashes.as_ref().unwrap().len()).sum()
+    world.nodes.values().map(|node| node.store.lost_hashes.len()).sum()
 }
 
 fn is_as_written(world: &mut World) -> Verdict {
