@@ -27,7 +27,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let length = length.ok().filter(|length| length.is_positive() && length.subsec_nanos() == 0);
     length.map(jiff::SignedDuration::unsigned_abs).ok_or_else(|| {
         let text = text.escape_debug();
-        format!("`{text}` is not a duration: write whole numbers with s, m, h, d or w, for example 2h or 1h30m")
+        format!("`{text}` is not a duration: write numbers with s, m, h, d or w, for example 2h or 1h30m")
     })
 }
 

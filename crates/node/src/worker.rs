@@ -227,6 +227,11 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
+            // A clean stop waits for the disks to open. A migration can take hours, survives a crash, and no disk serves before it ends.
+            if !starter.is_finished() && place.disks().any(|path| data::needs_migration(&path)) {
+                tracing::info!("the node stops during a migration, which resumes at the next start");
+                std::process::exit(0);
+            }
         };
         Ok::<_, StartError>(control::run(control, data, stop).await?)
     })?;

@@ -42,7 +42,7 @@ pub(super) fn check_disks(facts: &Facts) -> Result<(), String> {
     Err(format!(
         "{} has not converted the disk {} to format 5. Let release 0.4.0 finish the conversion, which `weft disk list` shows. Or stop \
          that node, install the package there, and let the node migrate the disk at its start, which takes about six hours for each \
-         terabyte on a hard disk",
+         terabyte on a hard disk. This is the only way if that list has no column `format`",
         facts.short_name(),
         disk.display()
     ))

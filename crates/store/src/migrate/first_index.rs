@@ -77,7 +77,9 @@ impl<D: Disk> Migration<'_, D> {
         let group_of = |pg: PgId| replayed.groups.get(&pg).filter(|_| !replayed.removals.has_replica(pg));
         let key_of = |group: &Group, chunk| ChunkKey { pg: group.pg, chunk, size: group.chunk_size };
         let (mut chunks, mut gone) = (Vec::new(), BTreeSet::from_iter(inventory.expected()));
-        for group in chunk_file::list_groups(self.disk).during(CHUNKS_DIR)?.into_iter().filter_map(group_of) {
+        let listed = chunk_file::list_groups(self.disk)
+            .during("listing `chunks`, which has all data of a disk until its migration")?;
+        for group in listed.into_iter().filter_map(group_of) {
             for chunk in chunk_file::list_chunks(self.disk, group.pg).during(CHUNKS_DIR)? {
                 gone.remove(&(group.pg, chunk));
                 chunks.push((key_of(group, chunk), File::Listed));

@@ -1,17 +1,19 @@
 //! Deletes the files of the earlier formats that a disk with format 5 no longer needs.
 //!
-//! Guarantees: files that Weft did not make stay, with their directories. A file that cannot be deleted stops nothing.
+//! Guarantees: files that Weft did not make are kept. A file that cannot be deleted stops nothing.
 
-use super::OldChunks;
 use super::chunk_file::{CHUNKS_DIR, chunk_at};
 use super::incoming_files::INCOMING_DIR;
 use super::inventory::INVENTORY_FILE;
+use super::{OldChunks, needs_migration};
 use crate::disk::{DirEntryKind, Disk, NEW_SUFFIX, unless_gone};
 use crate::error::{IoContext, Result};
 use std::io;
 
 /// Removed chunk files waited here to be unlinked.
 const TRASH_DIR: &str = "trash";
+/// The last name of `chunks`, if files are left in it. The package takes a disk with `chunks` for an unmigrated one.
+const LEFTOVERS_DIR: &str = "chunks.leftovers";
 
 /// The journal must have been patched, because the incoming files go.
 pub(super) fn remove_all_but<D: Disk>(disk: &D, needed: &OldChunks) -> Result<()> {
@@ -23,6 +25,14 @@ pub(super) fn remove_all_but<D: Disk>(disk: &D, needed: &OldChunks) -> Result<()
             tracing::warn!(%error, disk = disk.describe(), "the unused `{name}` stays");
         } else if name.trim_end_matches(NEW_SUFFIX) == INVENTORY_FILE && needed.is_empty() {
             unlink(disk, name);
+        }
+    }
+    if needed.is_empty() && needs_migration(disk) {
+        let renamed = disk.rename(CHUNKS_DIR, LEFTOVERS_DIR);
+        let disk = disk.describe();
+        match renamed {
+            Ok(()) => tracing::warn!(disk, "`{LEFTOVERS_DIR}` has files that the node does not use; you can delete it"),
+            Err(error) => tracing::warn!(%error, disk, "the migration has ended; delete the unused `{CHUNKS_DIR}`"),
         }
     }
     Ok(())

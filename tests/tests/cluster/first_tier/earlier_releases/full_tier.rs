@@ -1,16 +1,27 @@
 //! The clusters of `tests/stored-states/` open with all their bytes: stopped, killed, half converted, with uncommitted entries, and with a
 //! Raft log that passes through the feature levels.
 
+mod long_migrations;
 mod power_cuts;
 
-use super::{assert_migrated, check_names, check_sums};
+use super::{assert_migrated, check_names, check_sums, disk_of, needs_migration};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use weft_tests::cluster::{Cluster, pattern};
+use weft_tests::program::weft_binary;
 use weft_tests::stored::compare_with_expected;
 
 fn archive(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored-states/{name}.tar.xz"))
+}
+
+/// Starts one node without its parent, which would restart it.
+fn start_worker(cluster: &Cluster, node: usize) -> Child {
+    let mut command = Command::new(weft_binary());
+    command.args(["node", "run", "--worker-of", &std::process::id().to_string(), "--dir"]);
+    command.arg(cluster.data().join(format!("node-{node}"))).env("WEFT_ALLOW_VOLATILE", "1");
+    command.stdin(Stdio::null()).spawn().unwrap()
 }
 
 fn opens_whole(name: &str, nodes: usize) -> Cluster {
@@ -52,6 +63,16 @@ fn direct_writes_and_uncommitted_entries_open_whole() {
 #[test]
 fn a_half_converted_disk_opens_whole() {
     opens_whole("868b5efb-half-converted", 3);
+}
+
+#[test]
+fn a_foreign_file_among_the_chunks_is_kept_and_the_disk_counts_as_migrated() {
+    let cluster = Cluster::unpack(&archive("868b5efb-half-converted"));
+    let disk = disk_of(cluster.data(), 2);
+    fs::write(disk.join("chunks/notes.txt"), "dear").unwrap();
+    let _cluster = starts_whole(cluster, 3);
+    assert!(!needs_migration(&disk));
+    assert_eq!(fs::read_to_string(disk.join("chunks.leftovers/notes.txt")).unwrap(), "dear");
 }
 
 #[test]

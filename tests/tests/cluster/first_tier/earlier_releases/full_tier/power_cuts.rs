@@ -1,14 +1,14 @@
 //! The stored clusters of the earlier disk formats keep all their bytes when the power fails again and again during their migration.
 
 use super::super::{archives, assert_migrated, check_names, check_sums, disk_of, needs_migration, relink_journal};
-use super::{archive, starts_whole};
+use super::{archive, start_worker, starts_whole};
 use rustix::process::Pid;
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 use weft_tests::cluster::Cluster;
 use weft_tests::power::Boxes;
-use weft_tests::program::{run, weft_binary};
+use weft_tests::program::run;
 
 /// So many cuts of a cluster have to leave a migration unfinished.
 const LEAST_CUTS: usize = 3;
@@ -31,10 +31,7 @@ fn migrate_under_cuts(cluster: &Cluster, boxes: &mut Boxes, node: usize) -> usiz
     let (disk, mut delay, mut unfinished) = (disk_of(cluster.data(), node), Duration::from_millis(1), 0);
     while needs_migration(&disk) {
         assert!(delay < LONGEST_RUN, "the migration of {} does not end", disk.display());
-        let mut command = Command::new(weft_binary());
-        command.args(["node", "run", "--worker-of", &std::process::id().to_string(), "--dir"]);
-        command.arg(cluster.data().join(format!("node-{node}"))).env("WEFT_ALLOW_VOLATILE", "1");
-        let mut worker = command.stdin(Stdio::null()).spawn().unwrap();
+        let mut worker = start_worker(cluster, node);
         wait_for_first_write(&mut worker);
         std::thread::sleep(delay);
         boxes.lose_power_with(&[Pid::from_child(&worker)]);
