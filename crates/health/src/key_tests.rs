@@ -59,12 +59,12 @@ fn the_key_of_replicas_without_a_place_stays_as_released() {
 }
 
 #[test]
-fn rewording_a_finding_keeps_its_alarm_key() {
+fn the_key_of_a_troubled_group_is_its_reason_without_numbers() {
     let observed = with_volume(3, |observed| {
-        let why = "writes wait: 1 in-sync members are level, the minimum is 2".to_owned();
+        let why = "writes wait: 1 in-sync replicas are up to date, the minimum is 2".to_owned();
         observed.reports[0].1.troubled_pgs = vec![(observed.status.map.pgs[0].pg, why)];
     });
     let finding = judge(&observed).findings.remove(0);
-    assert_eq!(finding.about, "group #.# on node #: writes wait: # in-sync members are level, the minimum is #");
+    assert_eq!(finding.about, "group #.# on node #: writes wait: # in-sync replicas are up to date, the minimum is #");
     assert_eq!(finding.what, "group 1.0 on box1: writes wait: 1 in-sync replicas are up to date, the minimum is 2");
 }

@@ -29,7 +29,6 @@
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
-//! | `wording` | rewording stored texts for display |
 //! | `activity` | the busiest images |
 
 mod activity;
@@ -64,7 +63,6 @@ mod upkeep;
 mod verdict;
 mod volatile;
 mod volume;
-mod wording;
 
 pub use activity::{Busy, busiest};
 pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState, read as read_stored};

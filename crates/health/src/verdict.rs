@@ -8,7 +8,6 @@ use crate::finding::{Finding, NO_LEADER, Severity, without_numbers};
 use crate::observation::Observation;
 use crate::recovery;
 use crate::volume::{VolumeHealth, is_live, serves, up_to_date};
-use crate::wording::for_display;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_command::units;
@@ -192,7 +191,7 @@ fn of_volume(observed: &Observation, volume: &VolumeRecord, health: &VolumeHealt
     let mut findings = Vec::new();
     for reason in &health.of_groups {
         let key = format!("volume {}: {}", without_numbers(name), reason.key);
-        let what = format!("volume {name}: {}", for_display(&reason.text));
+        let what = format!("volume {name}: {}", reason.text);
         let mut finding = Finding::new(Severity::Problem, key, what).on(&nodes).at(name);
         if !nodes.is_empty() {
             finding.what += &format!(" (affected replicas are on {nodes})");
@@ -415,7 +414,7 @@ fn troubled_groups(name: &str, report: &NodeReport) -> impl Iterator<Item = Find
         };
         // The reason is part of the node's report, which has no other name for it.
         let key = format!("{key}: {}", without_numbers(why));
-        let finding = Finding::new(Severity::Problem, key, format!("{groups} on {name}: {}", for_display(why)));
+        let finding = Finding::new(Severity::Problem, key, format!("{groups} on {name}: {why}"));
         Finding { passes_within_seconds: FAILOVER_SECONDS, ..finding.on(name) }
     })
 }

@@ -55,13 +55,13 @@ impl Peering {
             Step::Promising => {
                 let missing = members.peers.iter().filter(|p| must_promise(p)).count();
                 if missing > 0 {
-                    format!("waits for the promise of {missing} members")
+                    format!("waits for an answer from {missing} members")
                 } else {
-                    "no member that is known to have lost nothing is reachable".to_owned()
+                    "every reachable replica may have lost writes".to_owned()
                 }
             }
             Step::Fetching { from, .. } => format!("takes entries from {from}"),
-            Step::BringingUpToDate { .. } => "brings members level".to_owned(),
+            Step::BringingUpToDate { .. } => "reconciling the replicas".to_owned(),
         }
     }
 

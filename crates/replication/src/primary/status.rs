@@ -41,19 +41,21 @@ impl Primary {
             Phase::Serving => {
                 let map = map?;
                 if map.is_unheard() {
-                    return Some("it waits until its forced replica has heard what it missed".to_owned());
+                    return Some("it waits until its forced replica has caught up on deletions".to_owned());
                 }
                 let record = &map.record;
                 let up_to_date = record.boxes_with(|m| m.is_level());
                 if up_to_date < usize::from(record.min_in_sync) {
                     let min = record.min_in_sync;
-                    return Some(format!("writes wait: {up_to_date} in-sync members are level, the minimum is {min}"));
+                    return Some(format!(
+                        "writes wait: {up_to_date} in-sync replicas are up to date, the minimum is {min}"
+                    ));
                 }
                 if self.requests.queue.is_full() {
                     return Some("its queue is full".to_owned());
                 }
                 let silent = self.members.peers.iter().find(|p| p.counts() && !p.is_joined());
-                silent.map(|p| format!("waits for member {}", p.disk))
+                silent.map(|p| format!("waits for the replica on disk {}", p.disk))
             }
         }
     }
