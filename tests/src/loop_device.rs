@@ -41,7 +41,7 @@ pub fn create(image: &Path, bytes: u64, kind: Format, mount_point: &Path) -> io:
     format(image, bytes, kind).and_then(|()| mount(image, mount_point))
 }
 
-/// What was not synced is lost, and every access fails until the next mount.
+/// Unsynced writes are lost, and every access fails until the next mount.
 pub fn shut_down(mount_point: &Path) -> io::Result<()> {
     let root = File::open(mount_point)?;
     // SAFETY: the opcode takes a pointer to a 32-bit number, which is what `Setter` passes.

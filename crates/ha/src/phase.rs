@@ -1,4 +1,4 @@
-//! Who runs a protected VM and how far its guest has come, and the flat fields in which its record stores that (ON-DISK.md).
+//! The owner and the state of a protected VM, and the flat fields in which its record stores them (ON-DISK.md).
 
 use crate::record::{Halt, Holder};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub enum Phase {
     Started(Holder, Condition),
 }
 
-/// Of a guest whose QEMU runs.
+/// The state of a guest whose QEMU runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
     Working,

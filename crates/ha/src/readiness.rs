@@ -32,7 +32,7 @@ impl Readiness {
         }
     }
 
-    /// What the host has published last.
+    /// The readiness that the host has published last.
     pub fn as_in(report: &Host, name: &str) -> Self {
         match (report.vms.get(name), report.reasons.get(name).cloned()) {
             (None, _) => Self::Unchecked,

@@ -88,7 +88,7 @@ pub struct KnownLocks {
     pub up_to: Option<RequestNumber>,
 }
 
-/// What the administrator has chosen with `weft ha add`.
+/// The settings that the administrator has chosen with `weft ha add`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Settings {
     /// The hosts that may start the VM, the preferred one first. Empty allows all.
@@ -103,7 +103,7 @@ pub struct Settings {
     pub shutdown_seconds: Option<u64>,
 }
 
-/// What tells whether the recorded disks have the guest's latest writes (design 14.5).
+/// The evidence of whether the recorded disks have the guest's latest writes (design 14.5).
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 #[serde(default)]
 pub struct Evidence {
@@ -211,7 +211,7 @@ impl Vm {
         matches!(self.phase, Phase::Started(..) | Phase::Unowned { has_run: true })
     }
 
-    /// Whether it has no owner, and this was its last host.
+    /// Whether the VM has no owner, and `host` was its last one.
     pub(crate) fn was_left_on(&self, host: &str) -> bool {
         self.owner().is_none() && self.last_host.as_deref() == Some(host)
     }

@@ -25,7 +25,7 @@ impl Geometry {
     /// Less than any chunk.
     const FILE_PER_SLOT_BYTES: u64 = 4096;
 
-    /// For a file system that cannot punch holes. Truncating a data file then returns the space of its one slot.
+    /// The geometry for a file system that cannot punch holes. Truncating a data file then returns the space of its one slot.
     #[must_use]
     pub(crate) const fn with_file_per_slot(self) -> Self {
         Self { data_file_bytes: Self::FILE_PER_SLOT_BYTES, ..self }
@@ -93,7 +93,7 @@ pub struct StoreConfig {
     pub swept_chunks: usize,
     /// Whether a build with debug assertions checks the invariants of each replica.
     pub checks_invariants: bool,
-    /// For a disk that is formatted or migrated.
+    /// The geometry that a disk gets when it is formatted or migrated.
     pub geometry: Geometry,
     /// The state file has about so many removals at most. The older ones are in an archive (design 6.9).
     pub recent_removals: usize,

@@ -66,7 +66,7 @@ pub(crate) struct Incoming<D: Disk> {
     pub pace: Pace,
 }
 
-/// What has to be durable with the journal's records.
+/// The incoming slots that have to be durable with the journal's records.
 pub(crate) struct IncomingScope<D: Disk> {
     files: Vec<Arc<Segment<D::File>>>,
     /// Those of them whose pages would only push useful ones out of the cache.
@@ -111,7 +111,7 @@ impl<D: Disk> Incoming<D> {
         (!files.is_empty()).then_some(IncomingScope { files, unread })
     }
 
-    /// For a checkpoint that begins. Nothing more is written to any of them.
+    /// Offers the slots to a checkpoint that begins. Nothing more is written to any of them.
     pub(crate) fn offer(&mut self, still_needed: &BTreeSet<Tag>) -> BTreeMap<Tag, Offered<D>> {
         self.open.clear();
         let offered = |(tag, held): (&Tag, &Held<D>)| {

@@ -23,7 +23,7 @@ const REWRITE_EVERY: Duration = Duration::from_secs(10);
 /// A nightly backup changes the disks of all VMs at once, and a look must not take long.
 const REWRITES_PER_LOOK: u32 = 4;
 
-/// What one look knows of the host and the cluster.
+/// The facts about the host and the cluster that one pass of the agent has gathered.
 pub struct Scene<'a> {
     pub host: &'a str,
     pub mounts: &'a [MountStatus],
@@ -33,11 +33,11 @@ pub struct Scene<'a> {
     pub is_leaving: bool,
     /// In this look. The lines do not know of them.
     pub claimed: BTreeSet<String>,
-    /// Of definitions, in this look.
+    /// The number of definitions rewritten in this pass.
     pub rewrites: u32,
 }
 
-/// What one look knows of one VM.
+/// The facts about one VM that one pass of the agent has gathered.
 pub struct Facts<'a> {
     pub name: &'a str,
     pub vm: &'a Vm,
@@ -46,13 +46,13 @@ pub struct Facts<'a> {
     pub state: Option<State>,
     /// `None` also if libvirt has not shown the domain's definition.
     pub defined: Option<Defined>,
-    /// What libvirt calls the domain with the VM's UUID, if it was asked in this look.
+    /// libvirt's name for the domain with the VM's UUID, if this pass has asked for it.
     pub other_name: Option<String>,
     /// An earlier call of libvirt for this VM is under way.
     pub is_busy: bool,
     /// The hook has noted the end of a guest, and the record lacks it.
     pub has_unrecorded_end: bool,
-    /// It has a lease, and is the mount of the domain's disks or else that of a holder.
+    /// A mount with a lease: that of the domain's disks, or else that of a holder.
     pub mount: Option<&'a MountStatus>,
     /// The session under which the guard knows a QEMU that runs.
     pub guarded_session: Option<SessionId>,
@@ -74,7 +74,7 @@ pub struct Defined {
     pub files: Option<Files>,
 }
 
-/// What a definition names within the volume.
+/// The files of the volume that a definition names.
 pub struct Files {
     pub layout: Layout,
     /// `None` if the domain cannot be protected.
@@ -83,7 +83,7 @@ pub struct Files {
 }
 
 pub struct Plan<'f> {
-    /// What the host publishes.
+    /// The readiness that the host publishes.
     pub readiness: Readiness,
     pub steps: Vec<Step<'f>>,
 }
@@ -120,11 +120,11 @@ struct Rewrite {
     failure: Option<String>,
 }
 
-/// What one agent remembers of one VM and of its definition.
+/// The state that an agent keeps between passes for one VM and its definition.
 #[derive(Default)]
 pub struct Planner {
     watch: Watch,
-    /// What the definition had last. If it has other disks while the VM is stopped, a person has changed them.
+    /// The last layout of the definition. If the definition has other disks while the VM is stopped, a person has changed them.
     followed: Option<Layout>,
     /// Until the definition has the recorded disks.
     last_rewrite: Option<Rewrite>,

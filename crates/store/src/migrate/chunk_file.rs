@@ -39,7 +39,7 @@ impl TrailerMark {
     }
 }
 
-/// What is known of the last trailer that was written to a file.
+/// The known facts about the last trailer that was written to a file.
 #[derive(Clone, Copy)]
 pub(super) enum LastWritten {
     Exactly(TrailerMark),

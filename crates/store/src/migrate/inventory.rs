@@ -23,7 +23,7 @@ type Record = [u8; RECORD_BYTES];
 
 enum Change {
     Written(PgId, ChunkId, TrailerMark),
-    /// What the trailer of the preceding record says, if it is neither damaged nor empty.
+    /// The contents of the preceding record's trailer, if that is neither damaged nor empty.
     Summary(ChunkIndex, ChunkBase<()>),
     Removed(PgId, ChunkId),
     GroupRemoved(PgId),
@@ -42,7 +42,7 @@ struct Note {
 #[derive(Default)]
 pub(super) struct Inventory {
     notes: BTreeMap<PgId, BTreeMap<ChunkId, Note>>,
-    /// It has all that checkpoints did up to the one that wrote the state file.
+    /// The inventory has the changes of all checkpoints up to the one that wrote the state file.
     is_complete: bool,
 }
 
@@ -83,7 +83,7 @@ impl Inventory {
         if self.is_complete { LastWritten::Exactly(self.mark(key)) } else { LastWritten::AtLeast(self.mark(key)) }
     }
 
-    /// What the chunk's trailer says, where that is known without reading it. Its home is a placeholder.
+    /// The contents of the chunk's trailer, where they are known without a read. The home is a placeholder.
     pub(super) fn summary(&self, key: ChunkKey) -> Option<ChunkBase> {
         let summary = self.note(key)?.summary.clone().filter(|_| self.is_complete)?;
         (summary.end_bytes <= key.size.bytes() && summary.present <= key.size.blocks())

@@ -10,7 +10,7 @@
 //! | delete what is left | `remains` | none |
 //!
 //! Guarantees: it applies no entry and changes no hash, so no other replica notices it. After a power loss it resumes at the last commit point.
-//! It also finishes a disk that release 0.3.0 or 0.4.0 has partly converted. Must not know: the open store.
+//! The migration also finishes a disk that release 0.3.0 or 0.4.0 has partly converted. Must not know: the open store.
 
 mod chunk_file;
 mod first_index;
@@ -88,7 +88,7 @@ impl<D: Disk> Migration<'_, D> {
         }
     }
 
-    /// For a scan. The migration appends nothing, so it keeps the life of the last opening.
+    /// Opens the journal for a scan. The migration appends nothing, so it keeps the life of the last opening.
     fn journal(&self, state: &DiskState) -> Result<Journal<D>> {
         Journal::open(self.home, self.superblock, state.life, state.first_live)
     }

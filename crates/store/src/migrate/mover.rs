@@ -34,7 +34,7 @@ struct Unmoved {
     key: ChunkKey,
     base: ChunkBase,
     hashes: OldHashes,
-    /// Of the chunk's replica.
+    /// The applied position of the chunk's replica.
     applied: LogPosition,
 }
 

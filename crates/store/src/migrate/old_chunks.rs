@@ -1,4 +1,4 @@
-//! Which chunks of a disk are not in slots yet, and where their blocks and hashes are.
+//! Finds the chunks of a disk that are not in slots yet, with their blocks and hashes.
 //!
 //! The entries of these chunks stand among the others, with a placeholder for their slot. So a reader of entries has to ask here first.
 //! Guarantees: it writes nothing.

@@ -18,7 +18,7 @@ use weft_types::ChunkSize;
 const FIRST_INDEX_BYTES_PER_CHUNK: u64 = 128;
 /// The hashes and both copies of the index may each grow by an extent at any chunk. One more is for the small files.
 const SPARE_EXTENTS: u64 = 4;
-/// For the hashes, the index, the first data files and the small files.
+/// The inodes for the hashes, the index, the first data files and the small files.
 const INODES: u64 = 16;
 
 #[derive(Clone, Copy)]
@@ -70,7 +70,7 @@ impl<D: Disk> Migration<'_, D> {
         superblock::release_ballast(self.disk, kept_for_opening(self.config.ballast_bytes))
     }
 
-    /// For a write that found no space. A quota may refuse it although the file system has enough.
+    /// The error for a write that found no space. A quota may refuse a write although the file system has enough.
     pub(super) fn too_full(&self, need: Need) -> StoreError {
         let lacking = self.lacking(need).unwrap_or_else(|| describe(need.bytes));
         StoreError::TooFullToMigrate { disk: self.disk.describe(), lacking }

@@ -1,4 +1,4 @@
-//! What the agent of hv2 plans for the VM `web` from given facts.
+//! Tests the plans that the agent of hv2 makes for the VM `web` from given facts.
 
 use super::*;
 use crate::drives::tests::disk;

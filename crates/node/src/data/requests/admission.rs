@@ -84,7 +84,7 @@ pub(super) enum Pass {
     AfterWindow,
 }
 
-/// Who owns the request's session, by the applied map.
+/// The owner of the request's session, by the applied map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Owner {
     /// A node counts as the owner of every session.
@@ -111,7 +111,7 @@ pub(super) struct Facts {
     pub(super) payload_bytes: usize,
     pub(super) is_new_write: bool,
 
-    /// For how long the group of a new write has had too few replicas.
+    /// The time for which the group of a new write has had too few replicas.
     pub(super) below_minimum_for: Duration,
     /// The group of a new write is stalled, and takes no probe now.
     pub(super) is_stalled: bool,
@@ -120,7 +120,7 @@ pub(super) struct Facts {
     pub(super) pacing_delay: Duration,
     /// Share in use of the journal that a write goes to.
     pub(super) journal_share: f64,
-    /// For how long the journal of a new write has been full.
+    /// The time for which the journal of a new write has been full.
     pub(super) journal_full_for: Duration,
     /// Some disk of this shard takes writes.
     pub(super) has_free_journal: bool,
@@ -136,7 +136,7 @@ pub(super) struct Facts {
     pub(super) budget: WriteBudget,
     /// Other writes wait for the budget.
     pub(super) has_budget_queue: bool,
-    /// Of a guest's read or write while sessions are held to windows (decision 0057).
+    /// The load of a guest's read or write, while sessions are held to windows (decision 0057).
     pub(super) window_load: Option<Load>,
 }
 
@@ -233,7 +233,7 @@ impl Verdict {
 }
 
 impl Reason {
-    /// What the client is told by a node that has applied this map.
+    /// The error for the client, from a node that has applied the map `known`.
     pub(super) const fn error(self, known: MapVersion) -> DataError {
         let reason = match self {
             Self::UnknownSession => return DataError::NotPrimary { known },

@@ -21,7 +21,7 @@ fn key() -> ChunkKey {
     ChunkKey { pg: pg(0), chunk: chunk(1, 0), size: small_chunks() }
 }
 
-/// Of a disk with an empty journal.
+/// Decodes the state file of a disk with an empty journal.
 fn state_file(body: &[u8]) -> Outcome {
     let disk = old_disk();
     for path in disk.files().iter().filter(|path| path.starts_with(JOURNAL_DIR)) {

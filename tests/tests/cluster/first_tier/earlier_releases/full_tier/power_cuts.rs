@@ -40,7 +40,7 @@ fn migrate_under_cuts(cluster: &Cluster, boxes: &mut Boxes, node: usize) -> usiz
         delay = delay * 3 / 2;
     }
     eprintln!("node {node}: {unfinished} power cuts within its migration");
-    // It fails for a bad block or a lost hash.
+    // The command fails for a bad block or a lost hash.
     let _ = run(cluster.weft(&["debug", "chunk"]).arg(disk));
     unfinished
 }
