@@ -152,7 +152,7 @@ fn above_floor(space: VolumeSpace) -> u64 {
     if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(floor_bytes(space)) }
 }
 
-/// Until its checkpoint has ended, a write takes its space twice: in the data files, and as a reservation (design 5.10).
+/// Until its checkpoint has ended, a write to an incoming slot takes its space twice: there, and as a reservation (design 5.10).
 /// On a disk that is small beside its journal, those reservations are more than the floor.
 fn allowance_bytes(space: VolumeSpace, unreported_bytes: u64) -> u64 {
     (above_floor(space) / 2).saturating_sub(unreported_bytes)

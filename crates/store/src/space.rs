@@ -28,14 +28,30 @@ impl Space {
     }
 }
 
+/// The bytes that the running checkpoint has put into the data files so far. The file system counts them, so they need no reservation.
+#[derive(Default)]
+pub(crate) struct TakenBytes {
+    filled: AtomicU64,
+    copied: AtomicU64,
+}
+
+impl TakenBytes {
+    /// `copied_bytes` came from the journal or from incoming slots.
+    pub(crate) fn add(&self, filled_bytes: u64, copied_bytes: u64) {
+        self.filled.fetch_add(filled_bytes, Ordering::AcqRel);
+        self.copied.fetch_add(copied_bytes, Ordering::AcqRel);
+    }
+}
+
 pub(crate) struct SpaceLedger {
     usage: Usage,
     /// Appended since `usage` was measured.
     unmeasured_bytes: u64,
     /// What fills have yet to take in the data files: exact when `usage` was measured, and with what was appended since.
     fills_owed_bytes: u64,
-    /// What the running checkpoint has taken for fills so far: in use, and owed no more.
-    fills_taken_bytes: Arc<AtomicU64>,
+    taken: Arc<TakenBytes>,
+    /// The bytes that the running checkpoint had copied when `usage` was measured.
+    copied_bytes: u64,
     /// At or before the first lap with an entry that is not applied. Each report to a primary needs it, and a walk through all replicas would
     /// cost more than the report.
     pinned_lap: Option<u64>,
@@ -52,7 +68,8 @@ impl SpaceLedger {
             usage,
             unmeasured_bytes: 0,
             fills_owed_bytes: 0,
-            fills_taken_bytes: Arc::default(),
+            taken: Arc::default(),
+            copied_bytes: 0,
             pinned_lap: None,
         })
     }
@@ -60,14 +77,14 @@ impl SpaceLedger {
     /// Counts again what the journal holds for the data files.
     pub(crate) fn count_unapplied(&mut self, replicas: &Replicas) {
         self.pinned_lap = replicas.pinned_lap();
-        self.fills_owed_bytes =
-            replicas.fills_owed_bytes().saturating_sub(self.fills_taken_bytes.load(Ordering::Acquire));
+        self.fills_owed_bytes = replicas.fills_owed_bytes().saturating_sub(self.taken.filled.load(Ordering::Acquire));
     }
 
     pub(crate) fn measure(&mut self, disk: &impl Disk, replicas: &Replicas) -> Result<()> {
         // In this order, what a checkpoint takes in between counts twice.
         self.count_unapplied(replicas);
-        (self.usage, self.unmeasured_bytes) = (usage_of(disk)?, 0);
+        let copied_bytes = self.taken.copied.load(Ordering::Acquire);
+        (self.usage, self.unmeasured_bytes, self.copied_bytes) = (usage_of(disk)?, 0, copied_bytes);
         Ok(())
     }
 
@@ -80,10 +97,14 @@ impl SpaceLedger {
         self.unmeasured_bytes += bytes;
     }
 
-    /// When a checkpoint begins or ends. Returns the counter of the bytes that it takes for fills.
-    pub(crate) fn reset_fills_taken(&self) -> Arc<AtomicU64> {
-        self.fills_taken_bytes.store(0, Ordering::Release);
-        Arc::clone(&self.fills_taken_bytes)
+    /// When a checkpoint begins or ends. Returns the counters of the bytes that it takes.
+    pub(crate) fn reset_taken(&mut self) -> Arc<TakenBytes> {
+        (self.taken, self.copied_bytes) = (Arc::default(), 0);
+        Arc::clone(&self.taken)
+    }
+
+    pub(crate) const fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
     }
 
     pub(crate) const fn unmeasured_bytes(&self) -> u64 {

@@ -18,10 +18,10 @@ use crate::mutants::{Mutant, planted};
 use crate::removals::PendingRemovals;
 use crate::segment::{Segment, Tag};
 use crate::shared_syncs::SharedDisk;
+use crate::space::TakenBytes;
 use crate::state::DiskState;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use weft_types::{ChunkId, ChunkSize, Effect, LogPosition, PgId};
 
 /// Above this many files one syncfs is cheaper than a sync of each.
@@ -34,8 +34,7 @@ const DEAD_CANDIDATES_PER_REMOVAL: usize = 4;
 pub(crate) struct Plan<D: Disk> {
     pub disk: SharedDisk<D>,
     pub config: StoreConfig,
-    /// Grows with what is taken for fills.
-    pub fills_taken: Arc<AtomicU64>,
+    pub taken: Arc<TakenBytes>,
     /// Every replica, in the order of `state.groups`.
     pub groups: Vec<GroupPlan<D>>,
     pub incoming: BTreeMap<Tag, Offered<D>>,

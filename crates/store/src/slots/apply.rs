@@ -14,7 +14,6 @@ use crate::overlay::Summary;
 use crate::plan::{ChunkWork, NextChunk, Op, Plan, can_adopt, runs};
 use crate::region::Region;
 use std::io;
-use std::sync::atomic::Ordering;
 use weft_types::BlockState;
 
 /// The old pages of so many chunks are read together.
@@ -183,7 +182,7 @@ impl<D: Disk> Apply<'_, D> {
                 }
                 (None, None) => (txn.fill_new_slot(key, |slot| write(&next, slot))?.slot, 0..0),
             };
-            self.plan.fills_taken.fetch_add(bytes_of_blocks(next.filled.len() as u32), Ordering::AcqRel);
+            self.plan.taken.add(bytes_of_blocks(next.filled.len() as u32), bytes_of_blocks(next.sources.len() as u32));
             let home = Home { slot, pages: txn.place_pages(old.as_ref(), pages)? };
             let has_only_holes = next.hashes.iter().copied().all(is_hole);
             let mut new = Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home);

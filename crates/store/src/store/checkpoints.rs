@@ -87,7 +87,7 @@ impl<D: Disk> Store<D> {
         let plan = Plan {
             disk: self.disk.clone(),
             config: self.config.clone(),
-            fills_taken: self.ledger.reset_fills_taken(),
+            taken: self.ledger.reset_taken(),
             groups: self.groups.values().map(|group| self.plan_group(group, extent.end_of(group))).collect(),
             incoming: self.incoming.offer(&self.incoming_still_needed(extent)),
             removals: self.removals.clone(),
@@ -218,7 +218,7 @@ impl<D: Disk> Store<D> {
     pub fn finish_checkpoint(&mut self, outcome: CheckpointOutcome) -> Result<()> {
         self.checkpoints.job_ended();
         self.repaired.checkpoint_ended();
-        self.ledger.reset_fills_taken();
+        self.ledger.reset_taken();
         self.ballast.note_released(outcome.ballast_released);
         self.slots().files.bump_epoch();
         self.check()?;

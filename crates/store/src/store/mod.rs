@@ -668,7 +668,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn unapplied_bytes(&self) -> u64 {
-        self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes()
+        (self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes()).saturating_sub(self.ledger.copied_bytes())
     }
 
     /// The inodes that data files may have. `None` when the file system sets no limit.

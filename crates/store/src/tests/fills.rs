@@ -284,6 +284,27 @@ fn what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more() {
     assert!((CHUNK_BYTES..file_bytes).contains(&(before - room(&store))), "{before} {}", room(&store));
 }
 
+#[test]
+fn what_a_running_checkpoint_has_copied_is_neither_counted_twice_nor_forgotten() {
+    let disk = SimDisk::new(64 << 20);
+    let mut store = fresh(&disk, &StoreConfig { direct_blocks: u16::MAX, ..StoreConfig::small() });
+    let mut end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 9), 0, 1, 10));
+    checkpoint(&mut store);
+    for index in 0..4 {
+        end = take(&mut store, write(end, 1, chunk(1, index), 0, BLOCKS, 11));
+    }
+    store.set_committed(pg(0), end).unwrap();
+    let job = store.begin_checkpoint().unwrap().unwrap();
+    store.refresh_space().unwrap();
+    let before = room(&store);
+    let outcome = job.run();
+    store.refresh_space().unwrap();
+    let during = room(&store);
+    store.finish_checkpoint(outcome).unwrap();
+    assert!(before < during + CHUNK_BYTES, "counted twice: {before} {during}");
+    assert!(during <= room(&store), "not counted: {during} {}", room(&store));
+}
+
 /// Whether a resync since the first write would look at the chunk that was filled after it.
 fn is_a_change(mutant: Option<Mutant>) -> bool {
     let disk = SimDisk::new(64 << 20);
