@@ -287,7 +287,8 @@ fn what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more() {
 #[test]
 fn what_a_running_checkpoint_has_copied_is_neither_counted_twice_nor_forgotten() {
     let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &StoreConfig { direct_blocks: u16::MAX, ..StoreConfig::small() });
+    let mut store =
+        fresh(&disk, &StoreConfig { segment_bytes: 1 << 20, direct_blocks: u16::MAX, ..StoreConfig::small() });
     let mut end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 9), 0, 1, 10));
     checkpoint(&mut store);
     for index in 0..4 {
