@@ -7,7 +7,7 @@ use super::digests::Digests;
 use super::node_report::NodeReporter;
 use crate::bridge::ToData;
 use crate::control::access::authorization::{Caller, shown_to};
-use crate::control::cluster::compatibility::features_in_use;
+use crate::control::cluster::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::DataLink;
 use crate::control::disks::changes::Disks;

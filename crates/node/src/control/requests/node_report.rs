@@ -1,7 +1,7 @@
 //! A node's report on itself: that of the data thread, with the counters of Raft and of the process.
 
 use crate::bridge::ToData;
-use crate::control::cluster::compatibility::features_in_use;
+use crate::control::cluster::features_in_use;
 use crate::control::cluster::peers::Peers;
 use crate::control::data_link::DataLink;
 use crate::control::recovery::check::Checks;

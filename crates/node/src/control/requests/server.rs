@@ -5,7 +5,7 @@
 use super::dispatch::Dispatcher;
 use crate::control::access::authorization::{self, Caller, FORMER_AUTHORITY, FORMER_KEY};
 use crate::control::access::refusal_log::RefusalLog;
-use crate::control::cluster::compatibility::features_in_use;
+use crate::control::cluster::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::cluster::peers::Peers;
 use crate::control::identities::ca_rotation::CaRotation;
