@@ -4,6 +4,7 @@
 
 pub mod address;
 pub mod clock;
+pub mod direct_io;
 pub mod files;
 pub mod mount_table;
 pub mod size;

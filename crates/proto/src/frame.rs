@@ -5,7 +5,7 @@
 //! block data are never copied through a serializer.
 //!
 //! Guarantees: decoding never panics; a length is checked against the limits before a byte is allocated for it; a
-//! received frame lives in one buffer of exactly its size, so that keeping its payload pins nothing else.
+//! received frame lives in one buffer of its own, so that keeping its payload pins nothing else.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
@@ -15,6 +15,8 @@ use weft_types::limits::{MAX_FRAME_HEADER_BYTES, MAX_FRAME_PAYLOAD_BYTES};
 
 /// Bytes before the header of a frame.
 pub const FRAME_PREFIX_BYTES: usize = 20;
+/// A payload of this size or more is received aligned, so that the store can write it directly without a copy.
+const ALIGNED_PAYLOAD_BYTES: usize = 64 << 10;
 
 /// What a frame is for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -273,7 +275,12 @@ impl FrameDecoder {
                 return Ok(None);
             }
             let prefix = FramePrefix::decode(&self.prefix)?;
-            self.body = Some((prefix, BytesMut::with_capacity(prefix.header_bytes + prefix.payload_bytes)));
+            let body = if prefix.payload_bytes >= ALIGNED_PAYLOAD_BYTES {
+                weft_types::aligned::with_capacity(prefix.header_bytes, prefix.payload_bytes)
+            } else {
+                BytesMut::with_capacity(prefix.header_bytes + prefix.payload_bytes)
+            };
+            self.body = Some((prefix, body));
         }
         let Some((prefix, body)) = self.body.as_mut() else { return Ok(None) };
         let take = (prefix.header_bytes + prefix.payload_bytes - body.len()).min(input.len());
@@ -356,6 +363,15 @@ mod tests {
                 assert_eq!(frame.payload, payload);
             }
         }
+    }
+
+    #[test]
+    fn a_large_payload_arrives_aligned() {
+        let mut out = BytesMut::new();
+        encode(FrameKind::Request, Service::Data, 1, &"a header", ALIGNED_PAYLOAD_BYTES, &mut out).unwrap();
+        out.put_bytes(7, ALIGNED_PAYLOAD_BYTES);
+        let frame = FrameDecoder::new().push(&mut &out[..]).unwrap().unwrap();
+        assert!(weft_types::aligned::is_aligned(&frame.payload));
     }
 
     #[test]

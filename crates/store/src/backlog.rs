@@ -1,9 +1,11 @@
 //! Writes that the owner's thread has left to other threads, because the file system may make a write wait (design 6.2).
 //!
-//! Guarantees: they reach their files in order, and none after one that failed; until then their bytes can be read here; none begins after
-//! the backlog is dropped. Must not know: what becomes of one that failed, and who may hear of them.
+//! Guarantees: a write to the journal begins only when all earlier writes have succeeded, while those to incoming slots are in flight
+//! together; the bytes of a write can be read here until its turn is over; none begins after the backlog is dropped. Must not know: what becomes of one that failed, and who may hear of them.
 
 use crate::disk::DiskFile;
+use crate::mutants::{Mutant, planted};
+use crate::region::block_io::{self, BlockWrite};
 use crate::segment::Segment;
 use crate::state::JournalPosition;
 use bytes::Bytes;
@@ -14,6 +16,8 @@ use weft_types::{EntryHeader, PgId};
 
 /// What a write counts besides its bytes, so that the number of short ones is bounded too.
 const WRITE_COST_BYTES: usize = 256;
+/// Of direct writes. Small writes and syncs wait behind them.
+const IN_FLIGHT_BYTES: usize = 4 << 20;
 
 pub(crate) struct Write<F> {
     pub segment: Arc<Segment<F>>,
@@ -134,25 +138,50 @@ impl<F: DiskFile> Due<F> {
     /// Makes those of them that no other thread has made. Blocking.
     pub(crate) fn write(&self) -> Result<(), Unwritten> {
         // Asked without the lock first: another thread may hold it for a later write.
-        while self.next()?.is_some() {
+        while self.waiting(&lock(&self.shared.queue))? > 0 {
             let _writing = lock(&self.shared.writing);
-            let Some(write) = self.next()? else { break };
-            let written = write.segment.file.write_at(&write.bytes, write.offset.into());
-            let mut queue = lock(&self.shared.queue);
-            match written {
-                Ok(()) => drop(queue.pop()),
-                Err(error) => queue.failure = Some(error),
+            let batch = self.next_batch()?;
+            let to_slots = batch.iter().filter(|write| write.entry.is_some());
+            let to_slots = to_slots.map(|write| BlockWrite {
+                slot: &write.segment.file,
+                offset: write.offset.into(),
+                bytes: &write.bytes,
+            });
+            let mut slot_results = block_io::write_all(&to_slots.collect::<Vec<_>>()).into_iter();
+            for write in batch {
+                let written = match write.entry.as_ref().and_then(|_| slot_results.next()) {
+                    Some(Err(_)) if planted(Mutant::RecordWithoutBlocks) => Ok(()),
+                    Some(result) => result,
+                    None => write.segment.file.write_at(&write.bytes, write.offset.into()),
+                };
+                let mut queue = lock(&self.shared.queue);
+                if let Err(error) = written {
+                    queue.failure = Some(error);
+                    break;
+                }
+                queue.pop();
             }
         }
         Ok(())
     }
 
-    fn next(&self) -> Result<Option<Arc<Write<F>>>, Unwritten> {
+    /// How many of them have yet to be made.
+    fn waiting(&self, queue: &Queue<F>) -> Result<usize, Unwritten> {
+        let waiting = self.to.saturating_sub(queue.done) as usize;
+        if queue.gaps != self.gaps || waiting > 0 && queue.failure.is_some() { Err(Unwritten) } else { Ok(waiting) }
+    }
+
+    /// A write to the journal at the front is a batch by itself, so that it waits for no device.
+    fn next_batch(&self) -> Result<Vec<Arc<Write<F>>>, Unwritten> {
         let queue = lock(&self.shared.queue);
-        let is_done = queue.done >= self.to;
-        if queue.gaps != self.gaps || !is_done && queue.failure.is_some() {
-            return Err(Unwritten);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for write in queue.writes.iter().take(self.waiting(&queue)?) {
+            batch.push(Arc::clone(write));
+            bytes += write.bytes.len();
+            if batch[0].entry.is_none() || bytes >= IN_FLIGHT_BYTES {
+                break;
+            }
         }
-        Ok(queue.writes.front().filter(|_| !is_done).cloned())
+        Ok(batch)
     }
 }

@@ -56,7 +56,7 @@ pub struct StoreConfig {
     pub ballast_bytes: u64,
     /// Free bytes below which nothing more is admitted.
     pub reserve_bytes: u64,
-    /// Twice as many pages of hashes are cached, and half as many data files are open.
+    /// Twice as many pages of hashes are cached, and half as many data files are open, each with up to two descriptors.
     pub open_chunks: usize,
     /// Memory for more pages of hashes.
     pub hash_cache_bytes: usize,

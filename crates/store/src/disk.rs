@@ -58,7 +58,19 @@ pub trait DiskFile: Send + Sync + 'static {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-    /// Writes all of it.
+    /// The same file with `O_DIRECT`, for whole blocks. `None` where the file system has no direct I/O.
+    fn direct_descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+    /// As `read_at`, for whole blocks, and past the page cache where the file system can.
+    fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buffer, offset)
+    }
+    /// For simulated files: writes that are in flight together complete in the order of this number.
+    fn completion_rank(&self, _offset: u64) -> u64 {
+        0
+    }
+    /// Writes all of it to the page cache.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the contents and the length durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
@@ -88,6 +100,8 @@ pub trait DiskFile: Send + Sync + 'static {
     fn unshare(&self) -> io::Result<()> {
         Ok(())
     }
+    /// Records a read that went through one of the descriptors.
+    fn note_used(&self) {}
     /// Whether this descriptor was read from or written to. Until then the file system may have to load all extents of the file for a read.
     fn was_used(&self) -> bool {
         true

@@ -4,7 +4,7 @@
 //! go there, and what a checkpoint does with them.
 
 use crate::chunk_entry::Slot;
-use crate::disk::{Disk, WriteBack};
+use crate::disk::Disk;
 use crate::layout::{DataFileId, SlotPlace};
 use crate::mutants::{Mutant, planted};
 use crate::record::le32;
@@ -47,12 +47,16 @@ pub(crate) struct Offered<D: Disk> {
 pub(crate) struct Held<D: Disk> {
     pub place: SlotPlace,
     pub segment: Arc<Segment<D::File>>,
-    /// Its replica serves no reads.
-    pub is_unread: bool,
     pub written: Option<BTreeSet<u16>>,
     pub bytes: u64,
     /// Where the journal stood when the slot was last written to.
     pub written_at: JournalPosition,
+}
+
+impl<D: Disk> Held<D> {
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes >= self.place.size.bytes().into()
+    }
 }
 
 pub(crate) struct Incoming<D: Disk> {
@@ -69,17 +73,11 @@ pub(crate) struct Incoming<D: Disk> {
 /// The incoming slots that have to be durable with the journal's records.
 pub(crate) struct IncomingScope<D: Disk> {
     files: Vec<Arc<Segment<D::File>>>,
-    /// Those of them whose pages would only push useful ones out of the cache.
-    unread: Vec<Arc<Segment<D::File>>>,
 }
 
 impl<D: Disk> IncomingScope<D> {
     pub(crate) fn run(&self) -> io::Result<()> {
-        // All are on their way first, so that the file system commits their places once.
-        self.files.iter().try_for_each(|segment| segment.file.write_back(WriteBack::Begin))?;
-        self.files.iter().try_for_each(|segment| segment.file.sync())?;
-        self.unread.iter().for_each(|segment| segment.file.drop_cached_pages());
-        Ok(())
+        self.files.iter().try_for_each(|segment| segment.file.sync())
     }
 }
 
@@ -103,17 +101,24 @@ impl<D: Disk> Incoming<D> {
 
     /// `None` when the journal alone has to be synced.
     pub(crate) fn scope(&self, synced: JournalPosition) -> Option<IncomingScope<D>> {
-        let unsynced = || self.slots.values().filter(|held| held.written.is_some() && held.written_at >= synced);
-        let files = unsynced().filter(|_| !planted(Mutant::SkipIncomingSync));
-        let mut files: Vec<_> = files.map(|held| Arc::clone(&held.segment)).collect();
-        files.dedup_by(|a, b| a.file.shares_descriptor(&b.file));
-        let unread = unsynced().filter(|held| held.is_unread).map(|held| Arc::clone(&held.segment)).collect();
-        (!files.is_empty()).then_some(IncomingScope { files, unread })
+        let unsynced = self.slots.values().filter(|held| held.written.is_some() && held.written_at >= synced);
+        let mut files: Vec<Arc<Segment<D::File>>> = Vec::new();
+        for held in unsynced.filter(|_| !planted(Mutant::SkipIncomingSync)) {
+            if !files.iter().any(|known| known.file.shares_descriptor(&held.segment.file)) {
+                files.push(Arc::clone(&held.segment));
+            }
+        }
+        (!files.is_empty()).then_some(IncomingScope { files })
     }
 
-    /// Offers the slots to a checkpoint that begins. Nothing more is written to any of them.
-    pub(crate) fn offer(&mut self, still_needed: &BTreeSet<Tag>) -> BTreeMap<Tag, Offered<D>> {
-        self.open.clear();
+    /// The slots that wait for more blocks of their chunks.
+    pub(crate) fn filling(&self) -> BTreeSet<Tag> {
+        self.open.values().copied().filter(|tag| self.slots.get(tag).is_some_and(|held| !held.is_full())).collect()
+    }
+
+    /// Offers the slots to a checkpoint that begins. Only those stay open that it neither applies an entry of nor frees.
+    pub(crate) fn offer(&mut self, applied: &BTreeSet<Tag>, still_needed: &BTreeSet<Tag>) -> BTreeMap<Tag, Offered<D>> {
+        self.open.retain(|_, tag| still_needed.contains(tag) && !applied.contains(tag));
         let offered = |(tag, held): (&Tag, &Held<D>)| {
             let blocks = held.written.as_ref().map(BTreeSet::len);
             (
@@ -160,7 +165,7 @@ impl<D: Disk> Incoming<D> {
         self.count = self.count.wrapping_add(1);
         let tag = TAG_BIT | self.count;
         let segment = Arc::new(Segment::new(file.at(place.offset_bytes, place.size.bytes().into()), tag.into()));
-        self.slots.insert(tag, Held { place, segment, is_unread: false, written, bytes: 0, written_at: head });
+        self.slots.insert(tag, Held { place, segment, written, bytes: 0, written_at: head });
         tag
     }
 

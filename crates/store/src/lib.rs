@@ -32,8 +32,10 @@
 //! | free space | [`Store::credits`], [`Store::journal_room_bytes`] |
 //! | Raft's log | [`RawLog`] |
 
+mod aio;
 mod backlog;
 mod ballast;
+mod batch;
 mod block_table;
 mod checkpoint;
 mod chunk_entry;
@@ -119,8 +121,8 @@ pub use state::{
 };
 pub use store::{
     Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Coverage, JournalMark, JournalPressure, KnownDamage, LoadJob,
-    LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, ReserveJob, Store, SyncJob, SyncOutcome,
-    TrimJob, TrimOutcome, TrimWork, WriteJob,
+    LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, ReserveJob, Store, Streams, SyncJob,
+    SyncOutcome, TrimJob, TrimOutcome, TrimWork, WriteJob,
 };
 pub use stored::{ChunkLocation, FileRange};
 pub use superblock::{Expected, Identity, check_disk, identity_of, read_from_device};

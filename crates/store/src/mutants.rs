@@ -193,6 +193,14 @@ weft_types::planted_bugs! {
     FullDiskFails,
     /// An archive of removals counts although the state file does not end it (design 6.9).
     TrustAnyArchive,
+    /// The record of a large write goes to the journal although its blocks could not be written (design 6.10).
+    RecordWithoutBlocks,
+    /// A checkpoint commits chunks whose batch of writes has found no space (design 6.10).
+    CommitLostBatch,
+    /// A stale page in the page cache counts as a bad block (design 6.10).
+    StalePageIsDamage,
+    /// A checkpoint copies the blocks of an incoming slot from the page cache (design 6.10).
+    CopyStalePage,
     /// A salvage takes a block that does not match its hash (design 19).
     SalvageUnverified,
     /// A salvage does not tell that its replica of a chunk has missed writes (design 19).

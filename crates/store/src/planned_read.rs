@@ -7,12 +7,15 @@ use crate::chunk_entry::PageRef;
 use crate::disk::{Disk, DiskFile};
 use crate::mutants::{Mutant, planted};
 use crate::region::Region;
+use crate::region::block_io::{self, BlockRead};
 use crate::slots::{Page, state_in};
 use crate::stored::ChunkReader;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::ops::Range;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use weft_types::checksum::block_hashes;
+use weft_types::read_route::ReadRoute;
 use weft_types::{BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, ObjectId, VolumeId};
 
 /// What is believed without proof: more than nothing only with a planted bug.
@@ -64,7 +67,9 @@ pub(crate) enum Contents {
 
 pub struct PlannedRead<D: Disk> {
     pub(crate) volume: VolumeId,
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) route: ReadRoute,
+    /// Aligned for a direct read.
+    pub(crate) bytes: BytesMut,
     /// Without the pages.
     pub(crate) length_bytes: usize,
     pub(crate) runs: Vec<Run<D>>,
@@ -84,9 +89,33 @@ impl<D: Disk> PlannedRead<D> {
         self.runs.iter().any(|run| !run.source.file().was_used())
     }
 
-    /// Reads from the page cache. `None`: something is not there.
+    /// The descriptor through which the kernel can read a run.
+    pub(crate) fn descriptor_of<'r>(&self, run: &'r Run<D>) -> Option<BorrowedFd<'r>> {
+        self.direct_descriptor_of(run).or_else(|| run.source.file().descriptor())
+    }
+
+    fn direct_descriptor_of<'r>(&self, run: &'r Run<D>) -> Option<BorrowedFd<'r>> {
+        (self.route == ReadRoute::Direct).then(|| run.source.direct_descriptor()).flatten()
+    }
+
+    /// Reads all runs of a direct read at once. Blocking.
+    pub(crate) fn read_direct(mut self) -> Option<ReadOutcome> {
+        self.runs.sort_by_key(|run| run.place.start);
+        let (mut rest, mut end) = (&mut self.bytes[..], 0);
+        let reads = self.runs.iter().map(|run| {
+            let buffer = &mut rest.split_off_mut(..run.place.end - end)?[run.place.start - end..];
+            end = run.place.end;
+            Some(BlockRead { slot: &run.source, offset: run.offset, buffer })
+        });
+        block_io::read_all(&mut reads.collect::<Option<Vec<_>>>()?).then(|| self.verify())?
+    }
+
+    /// Reads from the page cache. `None`: something is not there, or is to be read directly.
     #[must_use]
     pub fn read_cached(mut self) -> Option<ReadOutcome> {
+        if self.runs.iter().any(|run| self.direct_descriptor_of(run).is_some()) {
+            return None;
+        }
         for run in &self.runs {
             let buffer = &mut self.bytes[run.place.clone()];
             run.source.file().try_read_at(buffer, run.source.offset_in_file(run.offset)).ok()??;
@@ -124,6 +153,6 @@ impl<D: Disk> PlannedRead<D> {
             return Some(ReadOutcome::Retry);
         }
         self.hidden.into_iter().for_each(|range| self.bytes[range].fill(0));
-        Some(ReadOutcome::Done { bytes: Bytes::from(self.bytes), bad: self.bad })
+        Some(ReadOutcome::Done { bytes: self.bytes.freeze(), bad: self.bad })
     }
 }

@@ -9,15 +9,18 @@ use crate::disk::{Disk, DiskFile, Waiting};
 use crate::error::{Result, is_device_failure};
 use crate::layer_maps::{LayerMap, NO_LAYER};
 use crate::layout::{HASH_BYTES, PAGE_BYTES, page_offset};
+use crate::mutants::{Mutant, planted};
 use crate::planned_read::{BadBlock, Contents, PlannedRead, ReadOutcome, Run, Trust};
 use crate::region::Region;
 use crate::segment::Segment;
 use crate::stored::{ChunkReader, Hashes, Opened, StoredChunk};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use weft_types::aligned;
+use weft_types::read_route::ReadRoute;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, ObjectId, PgId, block_hash};
 
 /// A prepared read. Cheap to make, may run on any thread, may run more than once.
@@ -32,6 +35,7 @@ pub struct ReadJob<D: Disk> {
     /// Of the slots, when the job was prepared.
     pub(crate) epoch: u64,
     pub(crate) trust: Trust,
+    pub(crate) route: ReadRoute,
     /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
     pub(crate) below: Vec<(Self, u32)>,
     /// A map that the hashes of `below` complete, with the place of each of them in the lineage.
@@ -81,8 +85,18 @@ enum Need {
     Unknown,
 }
 
+/// When the blocks of a read are fetched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fetch {
+    /// By whoever gets the [`PlannedRead`].
+    Planned(ReadRoute),
+    /// One run after the other, which tells bad blocks from races.
+    Now(ReadRoute),
+}
+
 /// What a read has not got so far.
 struct Lacks<D: Disk> {
+    fetch: Fetch,
     /// No layer so far has these runs.
     clear: Vec<BlockRange>,
     bad: Vec<BadBlock>,
@@ -103,6 +117,12 @@ impl<D: Disk> Lacks<D> {
 }
 
 impl<D: Disk> ReadJob<D> {
+    /// The default is the page cache.
+    #[must_use]
+    pub fn by_route(self, route: ReadRoute) -> Self {
+        Self { route, ..self }
+    }
+
     /// Reads without waiting for the disk. `None`: it would have to; call [`ReadJob::run`] on a thread that may wait.
     pub fn try_now(&self) -> Option<Result<ReadOutcome>> {
         self.plan()?.read_cached().map(Ok)
@@ -111,7 +131,7 @@ impl<D: Disk> ReadJob<D> {
     /// Finds where the blocks lie, and reads none. `None` as for [`ReadJob::try_now`].
     #[must_use]
     pub fn plan(&self) -> Option<PlannedRead<D>> {
-        self.execute(Waiting::Refused).ok()?
+        self.execute(Waiting::Refused, Fetch::Planned(self.route)).ok()?
     }
 
     /// Reads, waiting for the disk.
@@ -119,11 +139,20 @@ impl<D: Disk> ReadJob<D> {
     /// # Errors
     /// When a file cannot be opened. Blocks that cannot be read are no error but listed as bad.
     pub fn run(&self) -> Result<ReadOutcome> {
-        Ok(self.execute(Waiting::Allowed)?.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
+        self.read(Waiting::Allowed, self.route)
     }
 
-    /// As [`ReadJob::run`], for a scrub that reads a chunk from its first block to its last. The blocks come from the device, and stay
-    /// in no cache.
+    fn read(&self, waiting: Waiting, route: ReadRoute) -> Result<ReadOutcome> {
+        if route == ReadRoute::Direct
+            && let Some(outcome) = self.execute(waiting, Fetch::Planned(route))?.and_then(PlannedRead::read_direct)
+        {
+            return Ok(outcome);
+        }
+        Ok(self.execute(waiting, Fetch::Now(route))?.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
+    }
+
+    /// As [`ReadJob::run`], for a scrub that reads a chunk from its first block to its last. The blocks come from the device, and the
+    /// page cache gains none.
     ///
     /// # Errors
     /// As [`ReadJob::run`].
@@ -132,21 +161,25 @@ impl<D: Disk> ReadJob<D> {
             stored.uncache();
             stored.slots().scrub_pages(&stored.home)?;
         }
-        let read = self.execute(Waiting::Once)?;
+        let outcome = self.read(Waiting::Once, ReadRoute::Direct)?;
         if self.range.end() == u32::from(self.size.blocks()) {
             self.stored.iter().for_each(StoredChunk::uncache);
         }
-        Ok(read.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
+        Ok(outcome)
     }
 
     /// `None` when it lost a race, or would have to wait.
-    fn execute(&self, waiting: Waiting) -> Result<Option<PlannedRead<D>>> {
+    fn execute(&self, waiting: Waiting, fetch: Fetch) -> Result<Option<PlannedRead<D>>> {
         if self.complete_map(waiting).is_none() && waiting == Waiting::Refused && self.is_map_worth_a_thread() {
             return Ok(None);
         }
-        let mut bytes = vec![0u8; self.range.byte_len()];
+        let (Fetch::Planned(route) | Fetch::Now(route)) = fetch;
+        let mut bytes = match route {
+            ReadRoute::Direct => aligned::zeroed(self.range.byte_len()),
+            ReadRoute::PageCache => BytesMut::zeroed(self.range.byte_len()),
+        };
         let (clear, bad, unread, hidden) = Default::default();
-        let mut lacks = Lacks { clear, bad, unreadable: false, unread, hidden, planned_bytes: bytes.len() };
+        let mut lacks = Lacks { fetch, clear, bad, unreadable: false, unread, hidden, planned_bytes: bytes.len() };
         let mut step = self.read_layer(&[self.range], &mut bytes, waiting, &mut lacks)?;
         for (lower, reach_bytes) in &self.below {
             if !matches!(step, Step::Continue) || lacks.clear.is_empty() {
@@ -163,6 +196,7 @@ impl<D: Disk> ReadJob<D> {
         bytes.resize(lacks.planned_bytes, 0);
         Ok(matches!(step, Step::Continue).then(|| PlannedRead {
             volume: self.pg.volume,
+            route,
             bytes,
             runs: lacks.unread,
             hidden: lacks.hidden,
@@ -249,7 +283,7 @@ impl<D: Disk> ReadJob<D> {
                             || is_incoming && self.reader.files.epoch() != self.epoch
                     };
                     let hash = |at: usize| hashes.get(skipped + at).copied();
-                    let step = self.read_verified(&segment.file, run, offset, buffer, waiting, &hash, &moved, lacks);
+                    let step = self.read_verified(&segment.file, run, offset, buffer, &hash, &moved, lacks);
                     if lacks.unreadable {
                         segment.note_unreadable();
                     }
@@ -262,7 +296,7 @@ impl<D: Disk> ReadJob<D> {
                     match &open {
                         None => Step::WouldBlock,
                         Some(Opened { blocks: None, .. }) if self.reader.files.epoch() != self.epoch => Step::Retry,
-                        Some(open) => self.read_stored(open, run, buffer, waiting, lacks),
+                        Some(open) => self.read_stored(open, run, buffer, lacks),
                     }
                 }
             };
@@ -281,7 +315,6 @@ impl<D: Disk> ReadJob<D> {
         Opened { hashes, blocks }: &Opened<D::File>,
         range: BlockRange,
         buffer: &mut [u8],
-        waiting: Waiting,
         lacks: &mut Lacks<D>,
     ) -> Step {
         let moved = || self.reader.files.epoch() != self.epoch;
@@ -311,7 +344,7 @@ impl<D: Disk> ReadJob<D> {
                             None
                         }
                     };
-                    let step = self.read_verified(blocks, run, offset, buffer, waiting, &hash, &moved, lacks);
+                    let step = self.read_verified(blocks, run, offset, buffer, &hash, &moved, lacks);
                     if !matches!(step, Step::Continue) {
                         return step;
                     }
@@ -357,13 +390,12 @@ impl<D: Disk> ReadJob<D> {
         range: BlockRange,
         offset: u64,
         buffer: &mut [u8],
-        waiting: Waiting,
         hash: &dyn Fn(usize) -> Option<BlockHash>,
         moved: &dyn Fn() -> bool,
         lacks: &mut Lacks<D>,
     ) -> Step {
         lacks.unreadable = false;
-        if waiting == Waiting::Refused {
+        let Fetch::Now(route) = lacks.fetch else {
             let (place, hashes) = (self.place_of(range), (0..usize::from(range.count)).map(hash).collect());
             lacks.unread.push(Run {
                 source: file.clone(),
@@ -372,8 +404,9 @@ impl<D: Disk> ReadJob<D> {
                 contents: Contents::Blocks { chunk: self.chunk, blocks: range, hashes },
             });
             return Step::Continue;
-        }
-        let whole_run_failed = match file.read_at(buffer, offset) {
+        };
+        let read = if route == ReadRoute::Direct { Region::read_direct_at } else { Region::read_at };
+        let whole_run_failed = match read(file, buffer, offset) {
             Ok(got) => {
                 buffer[got..].fill(0);
                 false
@@ -386,14 +419,25 @@ impl<D: Disk> ReadJob<D> {
         };
         for (at, block) in range.blocks().enumerate() {
             let bytes = &mut buffer[at * BLOCK_SIZE..(at + 1) * BLOCK_SIZE];
-            let readable = !whole_run_failed || read_block(file, bytes, offset + (at * BLOCK_SIZE) as u64).is_ok();
+            let offset = offset + (at * BLOCK_SIZE) as u64;
+            let readable = !whole_run_failed || read_block(file, bytes, offset).is_ok();
             let expected = hash(at);
-            let verified = || expected == Some(block_hash(self.pg.volume, self.chunk, block, bytes));
-            if readable && (self.trust == Trust::Everything || verified()) {
+            let verifies = |bytes: &[u8]| expected == Some(block_hash(self.pg.volume, self.chunk, block, bytes));
+            if readable && (self.trust == Trust::Everything || verifies(bytes)) {
                 continue;
             }
             if moved() {
                 return Step::Retry;
+            }
+            // A buffered read that has raced with a direct write can leave a stale page behind.
+            let may_be_stale = readable && route == ReadRoute::PageCache && file.is_slot();
+            if may_be_stale
+                && !planted(Mutant::StalePageIsDamage)
+                && read_block(file, bytes, offset).is_ok()
+                && verifies(bytes)
+            {
+                file.drop_cached_pages();
+                continue;
             }
             bytes.fill(0);
             lacks.bad.push(BadBlock { object: self.chunk.object, block, expected });
@@ -403,7 +447,7 @@ impl<D: Disk> ReadJob<D> {
 }
 
 fn read_block<F: DiskFile>(file: &Region<F>, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-    let got = file.read_at(bytes, offset)?;
+    let got = file.read_direct_at(bytes, offset)?;
     bytes[got..].fill(0);
     Ok(())
 }

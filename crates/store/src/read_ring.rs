@@ -3,7 +3,7 @@
 //! Guarantees: every read that was taken comes back once; buffers and files outlive the kernel's use of them. Must not know: what the
 //! blocks are for.
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::planned_read::{PlannedRead, ReadOutcome};
 use io_uring::{IoUring, opcode, types};
 use std::io;
@@ -62,7 +62,7 @@ impl<D: Disk, T> ReadRing<D, T> {
         let free = (SUBMISSIONS as usize).saturating_sub(self.ring.submission().len());
         let takes = (1..=free).contains(&read.runs.len())
             && self.runs_in_flight + read.runs.len() <= COMPLETIONS as usize
-            && read.runs.iter().all(|run| run.source.file().descriptor().is_some());
+            && read.runs.iter().all(|run| read.descriptor_of(run).is_some());
         takes.then_some(Place(self))
     }
 
@@ -75,7 +75,7 @@ impl<D: Disk, T> ReadRing<D, T> {
         let mut queue = self.ring.submission();
         for run in &read.runs {
             assert!(run.place.end <= read.bytes.len());
-            let file = types::Fd(run.source.file().descriptor().map_or(-1, |file| file.as_raw_fd()));
+            let file = types::Fd(read.descriptor_of(run).map_or(-1, |file| file.as_raw_fd()));
             let entry = opcode::Read::new(file, buffer.wrapping_add(run.place.start), run.place.len() as u32);
             // SAFETY: the run lies within the buffer. The slot owns the buffer and the file, and nothing touches them until every
             // run is complete: `drop` waits for that too.

@@ -15,8 +15,9 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use weft_types::aligned;
 
 const EXT4_MAGIC: u64 = 0xef53;
 const XFS_MAGIC: u64 = 0x5846_5342;
@@ -41,13 +42,15 @@ struct Root {
 #[derive(Debug)]
 pub struct RealFile {
     file: Descriptor,
+    /// Opened at its first use, because only data files need it.
+    direct: OnceLock<Option<Descriptor>>,
     is_xfs: bool,
     was_used: AtomicBool,
 }
 
 impl RealFile {
     fn new(file: OwnedFd, is_xfs: bool) -> Self {
-        Self { file: file.into(), is_xfs, was_used: AtomicBool::new(false) }
+        Self { file: file.into(), direct: OnceLock::new(), is_xfs, was_used: AtomicBool::new(false) }
     }
 
     fn seek(&self, to: fs::SeekFrom) -> io::Result<Option<u64>> {
@@ -204,7 +207,7 @@ impl DiskFile for RealFile {
         // XFS holds a file's lock while a read waits for the device, and each write of a checkpoint needs that lock.
         if self.is_xfs && buffer.len() <= MOST_AWAITED_BYTES {
             if let Ok(Some(done)) = self.try_read_at(buffer, offset) {
-                self.was_used.store(true, Ordering::Relaxed);
+                self.note_used();
                 return Ok(done);
             }
             page_cache::load(self.file.as_fd(), offset, buffer.len());
@@ -218,7 +221,7 @@ impl DiskFile for RealFile {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.was_used.store(true, Ordering::Relaxed);
+        self.note_used();
         Ok(done)
     }
 
@@ -242,6 +245,32 @@ impl DiskFile for RealFile {
         Some(self.file.as_fd())
     }
 
+    fn direct_descriptor(&self) -> Option<BorrowedFd<'_>> {
+        let reopen = || unless_exhausted(weft_local::direct_io::reopen(self.file.as_fd())).ok().map(Descriptor::from);
+        self.direct.get_or_init(reopen).as_ref().map(AsFd::as_fd)
+    }
+
+    fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        crate::owner_thread::check_blocking_read();
+        let Some(direct) = self.direct_descriptor() else { return self.read_at(buffer, offset) };
+        if !aligned::is_aligned(buffer) {
+            let mut bounce = aligned::zeroed(buffer.len());
+            let got = self.read_direct_at(&mut bounce, offset)?;
+            buffer[..got].copy_from_slice(&bounce[..got]);
+            return Ok(got);
+        }
+        let mut done = 0;
+        // A read that ends within a block has met the end of the file.
+        while done < buffer.len() && aligned::is_aligned(&buffer[done..]) {
+            match rustix::io::retry_on_intr(|| rustix::io::pread(direct, &mut buffer[done..], offset + done as u64))? {
+                0 => break,
+                got => done += got,
+            }
+        }
+        self.note_used();
+        Ok(done)
+    }
+
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < bytes.len() {
@@ -253,7 +282,7 @@ impl DiskFile for RealFile {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.was_used.store(true, Ordering::Relaxed);
+        self.note_used();
         Ok(())
     }
 
@@ -328,6 +357,10 @@ impl DiskFile for RealFile {
             start = hole.end;
         }
         Ok(())
+    }
+
+    fn note_used(&self) {
+        self.was_used.store(true, Ordering::Relaxed);
     }
 
     fn was_used(&self) -> bool {

@@ -2,9 +2,13 @@
 //!
 //! Guarantees: the regions of one descriptor share its failed syncs. Must not know: what the bytes mean.
 
+pub(crate) mod block_io;
+
 use crate::disk::{DiskFile, WriteBack};
 use crate::shared_syncs::Syncs;
+use block_io::BlockWrite;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 struct OpenFile<F> {
@@ -44,6 +48,14 @@ impl<F> Region<F> {
         self.start_bytes + offset
     }
 
+    pub(crate) const fn is_slot(&self) -> bool {
+        self.length_bytes.is_some()
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.shares_descriptor(other) && self.start_bytes == other.start_bytes
+    }
+
     pub(crate) fn shares_descriptor(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.open, &other.open)
     }
@@ -58,8 +70,31 @@ impl<F: DiskFile> Region<F> {
         self.file().read_exact_at(buffer, self.offset_in_file(offset))
     }
 
+    /// Only slots are read directly, because the records of a journal are not aligned.
+    pub(crate) fn direct_descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.is_slot().then(|| self.file().direct_descriptor()).flatten()
+    }
+
+    /// Reads a slot from the device, and a whole file through the page cache.
+    pub(crate) fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if self.is_slot() {
+            self.file().read_direct_at(buffer, self.offset_in_file(offset))
+        } else {
+            self.read_at(buffer, offset)
+        }
+    }
+
+    pub(crate) fn read_direct_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let got = self.read_direct_at(buffer, offset)?;
+        if got == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// A slot takes only whole blocks, and writes them directly. A dirty page beside a direct write would make the next sync fail.
     pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file().write_at(bytes, self.offset_of_change(offset, bytes.len() as u64)?)
+        if self.is_slot() {
+            return block_io::write_all(&[BlockWrite { slot: self, offset, bytes }]).into_iter().collect();
+        }
+        self.file().write_at(bytes, offset)
     }
 
     pub(crate) fn zero(&self, offset: u64, length: u64) -> io::Result<()> {

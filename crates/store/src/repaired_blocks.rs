@@ -7,6 +7,7 @@
 use crate::disk::Disk;
 use crate::error::{IoContext, Result, is_no_space};
 use crate::layout::bytes_of_blocks;
+use crate::region::block_io::{self, BlockWrite};
 use crate::stored::StoredChunk;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -85,9 +86,13 @@ impl<D: Disk> RepairWrites<D> {
     pub(crate) fn write(&self) -> Result<()> {
         for (stored, blocks) in &self.0 {
             let Some(file) = stored.open_for_writing()? else { continue };
-            let write = |(block, bytes): &(BlockIndex, Bytes)| file.write_at(bytes, bytes_of_blocks(block.0.into()));
-            let written: io::Result<()> = blocks.iter().try_for_each(write).and_then(|()| file.sync());
-            match written {
+            let writes = blocks.iter().map(|(block, bytes)| BlockWrite {
+                slot: &file,
+                offset: bytes_of_blocks(block.0.into()),
+                bytes,
+            });
+            let written: io::Result<()> = block_io::write_all(&writes.collect::<Vec<_>>()).into_iter().collect();
+            match written.and_then(|()| file.sync()) {
                 Err(error) if is_no_space(&error) => {
                     stored.reader.files.damage.suspect(stored.key.pg, stored.key.chunk)
                 }

@@ -73,7 +73,7 @@ impl<F> Segment<F> {
 /// Reads a record's header and body, or its data, from a segment.
 pub(crate) fn read_segment<F: DiskFile>(segment: &Segment<F>, offset: u32, length: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; length];
-    let read = segment.file.read_exact_at(&mut bytes, u64::from(offset)).during("reading the journal");
+    let read = segment.file.read_direct_exact_at(&mut bytes, u64::from(offset)).during("reading the journal");
     if read.as_ref().is_err_and(StoreError::is_device_failure) {
         segment.note_unreadable();
     }

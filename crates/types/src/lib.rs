@@ -5,6 +5,7 @@
 //! Must not know: any message, file format or protocol rule.
 
 pub mod access;
+pub mod aligned;
 pub mod arbitrary;
 pub mod attributes;
 pub mod block_state;
@@ -32,6 +33,7 @@ pub mod planted;
 pub mod position;
 pub mod quota;
 pub mod random;
+pub mod read_route;
 pub mod released;
 pub mod session_kind;
 pub mod shard;

@@ -5,3 +5,4 @@ mod full_tier;
 mod medium;
 mod second_tier;
 mod stored_chunks;
+mod write_cache;

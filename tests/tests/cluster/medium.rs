@@ -1,7 +1,8 @@
-//! A block device with bad sectors, seeks and slow discards: a loop device over a file that this process serves through FUSE.
+//! A block device with bad sectors, seeks, slow discards and a write cache: a loop device over a file that this process serves through FUSE.
 //!
 //! As on a real disk, a bad sector fails every read with EIO until it is written.
 
+use crate::write_cache::{Power, WriteCache};
 use fuser::{
     Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags,
     ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
@@ -36,6 +37,7 @@ struct Head {
 pub struct Medium {
     bad: Arc<Mutex<BTreeSet<u64>>>,
     head: Arc<Mutex<Head>>,
+    cache: Arc<Mutex<WriteCache>>,
 }
 
 impl Medium {
@@ -59,14 +61,27 @@ impl Medium {
         self.head.lock().unwrap().seeks
     }
 
+    /// Returns the state before.
+    pub fn set_power(&self, power: Power) -> Power {
+        std::mem::replace(&mut self.cache.lock().unwrap().power, power)
+    }
+
     fn serve(image: &Path, options: &str, discard_time: Duration, mountpoint: &Path) -> Self {
         let (backing, served) = (File::options().read(true).write(true).open(image).unwrap(), image.with_extension(""));
         fs::create_dir(&served).unwrap();
         let (bad, head, bytes) = (Arc::default(), Arc::default(), backing.metadata().unwrap().len());
-        let device = Device { backing, bytes, bad: Arc::clone(&bad), discard_time, head: Arc::clone(&head) };
+        let cache = Arc::default();
+        let device = Device {
+            backing,
+            bytes,
+            bad: Arc::clone(&bad),
+            discard_time,
+            head: Arc::clone(&head),
+            cache: Arc::clone(&cache),
+        };
         std::mem::forget(fuser::spawn_mount(device, &served, &Config::default()).unwrap());
         let _ = run(Command::new("mount").args(["-o", options]).arg(served.join("device")).arg(mountpoint));
-        Self { bad, head }
+        Self { bad, head, cache }
     }
 
     /// Makes the sector unreadable that holds this byte of a file.
@@ -92,6 +107,7 @@ struct Device {
     bad: Arc<Mutex<BTreeSet<u64>>>,
     discard_time: Duration,
     head: Arc<Mutex<Head>>,
+    cache: Arc<Mutex<WriteCache>>,
 }
 
 impl Device {
@@ -169,13 +185,16 @@ impl Filesystem for Device {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        if !self.cache.lock().unwrap().admit_write(&self.backing, sectors(offset, data.len() as u64)) {
+            return reply.error(Errno::EIO);
+        }
         self.backing.write_all_at(data, offset).unwrap();
         self.bad.lock().unwrap().retain(|sector| !sectors(offset, data.len() as u64).contains(sector));
         reply.written(u32::try_from(data.len()).unwrap());
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        reply.ok();
+        if self.cache.lock().unwrap().flush(&self.backing) { reply.ok() } else { reply.error(Errno::EIO) }
     }
 
     fn fallocate(
@@ -188,6 +207,9 @@ impl Filesystem for Device {
         _: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
+        if matches!(self.cache.lock().unwrap().power, Power::Off { .. }) {
+            return reply.error(Errno::EIO);
+        }
         std::thread::sleep(self.discard_time);
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&self.backing, punch, offset, length).unwrap();

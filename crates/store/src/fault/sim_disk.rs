@@ -5,8 +5,10 @@
 //! journalled: after a power loss a prefix of the name changes since the last directory sync has happened. A sync that
 //! fails leaves its sectors at risk for ever, while later syncs succeed: what Linux does with a failed writeback.
 //! Space that was given back (a hole, a shorter file, a name that went) is used again only after the sync that makes it so:
-//! until then a power loss may bring the old contents back, and they need their place.
+//! until then a power loss may bring the old contents back, and they need their place. Direct writes that are in flight together
+//! complete in any order, and are at risk until a sync as all others.
 
+mod stale_pages;
 mod strays;
 mod writeback;
 
@@ -92,6 +94,8 @@ struct Sim {
     off: bool,
     cold: bool,
     unreadable: BTreeSet<(u64, u64)>,
+    /// By file and page: what the page cache shows instead of the disk's contents.
+    stale: BTreeMap<(u64, u64), Box<[u8; PAGE]>>,
     writes: u64,
     /// By file, what is to happen to one of its writes.
     strays: BTreeMap<u64, ToStray>,
@@ -140,6 +144,7 @@ impl SimDisk {
         sim.descriptors.iter_mut().for_each(BTreeMap::clear);
         if loss != PowerLoss::KeepAll {
             (sim.errors, sim.cursor) = (Errors::default(), Cursor::default());
+            sim.stale.clear();
         }
         match loss {
             PowerLoss::KeepAll => {}
@@ -722,6 +727,20 @@ fn absent_pages(inode: &Inode, offset: u64, length: u64) -> u64 {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let got = self.read_direct_at(buffer, offset)?;
+        lock(&self.sim).show_stale(self.inode, &mut buffer[..got], offset);
+        Ok(got)
+    }
+
+    fn drop_cached_range(&self, offset: u64, length: u64) {
+        lock(&self.sim).drop_stale(self.inode, offset, length);
+    }
+
+    fn completion_rank(&self, offset: u64) -> u64 {
+        Random::new(lock(&self.sim).ops ^ self.inode.rotate_right(16) ^ offset.rotate_left(8)).below(u64::MAX)
+    }
+
+    fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         crate::owner_thread::check_blocking_read();
         self.with(|sim, id| {
             let pages = offset / PAGE as u64..=(offset + buffer.len().max(1) as u64 - 1) / PAGE as u64;
@@ -747,6 +766,7 @@ impl DiskFile for SimFile {
             if edges.any(|edge| sim.unreadable.contains(&(id, edge / PAGE as u64))) {
                 return Err(io::Error::from_raw_os_error(5));
             }
+            sim.drop_stale(id, offset, bytes.len() as u64);
             let missed = sim.inodes.get_mut(&id).is_some_and(Inode::leave_cache);
             sim.missed_writes += u64::from(missed);
             Ok(sim.stray(id, offset))

@@ -2,9 +2,11 @@
 //!
 //! Guarantees: a block is written once, with its last content. Must not know: names of files, and syncs.
 
+use crate::batch::{BATCH_BLOCKS, Batch};
 use crate::damage::{Damage, UncopiedBlock};
 use crate::disk::Disk;
 use crate::error::is_device_failure;
+use crate::layout::bytes_of_blocks;
 use crate::mutants::{Mutant, planted};
 use crate::overlay::Summary;
 use crate::region::Region;
@@ -15,9 +17,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use weft_types::checksum::zero_hash;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockState, ChunkId, LogPosition, PgId, PresentBlocks};
-
-/// Blocks are written in runs of at most this many.
-const RUN_BLOCKS: usize = 256;
 
 pub(crate) enum Op<D: Disk> {
     Write {
@@ -226,37 +225,21 @@ impl<D: Disk> NextChunk<D> {
         self.sources.len() + self.filled.len() + self.zeroed.len()
     }
 
-    pub(crate) fn write(&self, file: &Region<D::File>, damage: &Damage) -> io::Result<()> {
+    /// The blocks reach the slot when the batch is submitted.
+    pub(crate) fn write(&self, file: &Region<D::File>, batch: &mut Batch<D::File>, damage: &Damage) -> io::Result<()> {
         // Before the hashes that call them present: a block that is present never needs room again.
         for (first, count) in runs(&self.filled).into_iter().filter(|_| !planted(Mutant::FillTakesNoRoom)) {
             let (offset, length) = (u64::from(first) * BLOCK_SIZE as u64, u64::from(count) * BLOCK_SIZE as u64);
             file.zero(offset, length)?;
         }
         // Written, and not zeroed by the filesystem: that may split extents or allocate anew, and find no room for it.
-        let zeros = vec![0; self.zeroed.len().min(RUN_BLOCKS) * BLOCK_SIZE];
         for (first, count) in runs(&self.zeroed) {
-            for at in (first..first + count).step_by(RUN_BLOCKS) {
-                let length = RUN_BLOCKS.min((first + count - at) as usize) * BLOCK_SIZE;
-                file.write_at(&zeros[..length], u64::from(at) * BLOCK_SIZE as u64)?;
+            for at in (first..first + count).step_by(BATCH_BLOCKS) {
+                batch.push(file, bytes_of_blocks(at), BATCH_BLOCKS.min((first + count - at) as usize))?.fill(0);
             }
         }
-        let mut run: Vec<u8> = Vec::new();
-        let mut run_first = 0u32;
         for piece in self.pieces() {
-            let run_end = run_first + (run.len() / BLOCK_SIZE) as u32;
-            if !run.is_empty() && (piece.first != run_end || run.len() >= RUN_BLOCKS * BLOCK_SIZE) {
-                file.write_at(&run, u64::from(run_first) * BLOCK_SIZE as u64)?;
-                run.clear();
-            }
-            if run.is_empty() {
-                run_first = piece.first;
-            }
-            let at = run.len();
-            run.resize(at + piece.blocks * BLOCK_SIZE, 0);
-            self.read_piece(&piece, &mut run[at..], damage);
-        }
-        if !run.is_empty() {
-            file.write_at(&run, u64::from(run_first) * BLOCK_SIZE as u64)?;
+            self.read_piece(&piece, batch.push(file, bytes_of_blocks(piece.first), piece.blocks)?, damage);
         }
         Ok(())
     }
@@ -267,7 +250,7 @@ impl<D: Disk> NextChunk<D> {
         for (block, (segment, offset)) in &self.sources {
             let block = u32::from(*block);
             if let Some(last) = pieces.last_mut()
-                && last.blocks < RUN_BLOCKS
+                && last.blocks < BATCH_BLOCKS
                 && last.first + last.blocks as u32 == block
                 && last.offset + (last.blocks * BLOCK_SIZE) as u32 == *offset
                 && Arc::ptr_eq(last.segment, segment)
@@ -284,14 +267,15 @@ impl<D: Disk> NextChunk<D> {
     /// its true hash, so that reads and scrub find it and fetch it from another member.
     fn read_piece(&self, piece: &Piece<'_, D>, into: &mut [u8], damage: &Damage) {
         let offset = u64::from(piece.offset);
-        if piece.segment.unreadable_lap().is_none() && piece.segment.file.read_exact_at(into, offset).is_ok() {
+        let read = if planted(Mutant::CopyStalePage) { Region::read_exact_at } else { Region::read_direct_exact_at };
+        if piece.segment.unreadable_lap().is_none() && read(&piece.segment.file, into, offset).is_ok() {
             return;
         }
         piece.segment.note_unreadable();
         for (at, block) in into.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().enumerate() {
             if let Some(patch) = piece.segment.patch_at(piece.offset + (at * BLOCK_SIZE) as u32) {
                 block.copy_from_slice(&patch);
-            } else if let Err(error) = piece.segment.file.read_exact_at(block, offset + (at * BLOCK_SIZE) as u64) {
+            } else if let Err(error) = read(&piece.segment.file, block, offset + (at * BLOCK_SIZE) as u64) {
                 let number = piece.first + at as u32;
                 tracing::error!(%error, pg = %self.pg, chunk = %self.chunk, block = number, "a journalled block cannot be read");
                 block.fill(0);

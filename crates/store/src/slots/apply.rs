@@ -5,7 +5,9 @@
 
 use super::hash_pages::{Lookup, state_in};
 use super::transaction::{Change, Transaction};
+use crate::batch::Batch;
 use crate::chunk_entry::{ChunkBase, Home, Occupancy};
+use crate::damage::Damage;
 use crate::disk::{Disk, Waiting};
 use crate::error::{IoContext, Result};
 use crate::layout::{ChunkKey, Paging, bytes_of_blocks};
@@ -121,14 +123,33 @@ impl<D: Disk> Apply<'_, D> {
             }));
             for (key, work) in batch {
                 match self.chunk(txn, key, work) {
-                    Err(error) if error.is_no_space() && !planted(Mutant::DeletionWaitsForSpace) => {
-                        txn.is_whole = false
-                    }
+                    Err(error) if error.is_no_space() && self.may_go_on(txn) => txn.is_whole = false,
                     change => change?.map_or(Ok(()), |change| txn.add(change)).during("writing hashes")?,
                 }
             }
         }
         Ok(())
+    }
+
+    /// After a chunk has found no space. A failed batch may have held the blocks of earlier chunks, unless the disk was known to be full.
+    fn may_go_on(&self, txn: &Transaction<'_, D>) -> bool {
+        let has_lost_others = txn.written.batch.has_failed && !self.is_disk_full;
+        (!has_lost_others || planted(Mutant::CommitLostBatch)) && !planted(Mutant::DeletionWaitsForSpace)
+    }
+
+    /// Returns the number of blocks. On a full disk each chunk is a batch by itself, so that those which fit can be committed.
+    fn write_blocks(
+        &self,
+        next: &NextChunk<D>,
+        slot: &Region<D::File>,
+        batch: &mut Batch<D::File>,
+        damage: &Damage,
+    ) -> io::Result<usize> {
+        next.write(slot, batch, damage)?;
+        if self.is_disk_full {
+            batch.submit()?;
+        }
+        Ok(next.written_blocks())
     }
 
     fn chunk(&self, txn: &mut Transaction<'_, D>, key: ChunkKey, mut work: ChunkWork<D>) -> Result<Option<Change>> {
@@ -167,20 +188,22 @@ impl<D: Disk> Apply<'_, D> {
         let write = || -> io::Result<Change> {
             let pages = txn.prepare_pages(key, old.as_ref(), &next.hashes, &loaded.is_loaded)?;
             let damage = &txn.files.damage;
-            let write =
-                |next: &NextChunk<D>, file: &Region<D::File>| next.write(file, damage).map(|()| next.written_blocks());
             let (slot, discarded) = match (adopted, place.zip(blocks)) {
                 (Some((place, slot, segment)), _) => {
                     next.begin_in(segment);
-                    txn.written.add(&slot, write(&next, &slot)?)?;
+                    let count = self.write_blocks(&next, &slot, &mut txn.written.batch, damage)?;
+                    txn.written.add(&slot, count)?;
                     (place.slot, 0..0)
                 }
                 (None, Some((place, blocks))) => {
                     let discarded = self.discard(&mut next, &blocks)?;
-                    txn.written.add(&blocks, write(&next, &blocks)?)?;
+                    let count = self.write_blocks(&next, &blocks, &mut txn.written.batch, damage)?;
+                    txn.written.add(&blocks, count)?;
                     (place.slot, discarded)
                 }
-                (None, None) => (txn.fill_new_slot(key, |slot| write(&next, slot))?.slot, 0..0),
+                (None, None) => {
+                    (txn.fill_new_slot(key, |slot, batch| self.write_blocks(&next, slot, batch, damage))?.slot, 0..0)
+                }
             };
             self.plan.taken.add(bytes_of_blocks(next.filled.len() as u32), bytes_of_blocks(next.sources.len() as u32));
             let home = Home { slot, pages: txn.place_pages(old.as_ref(), pages)? };

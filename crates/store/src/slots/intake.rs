@@ -54,7 +54,7 @@ impl<D: Disk> Intake<'_, D> {
         key: ChunkKey,
         fill: impl FnOnce(&Region<D::File>) -> io::Result<usize>,
     ) -> io::Result<Slot> {
-        self.0.fill_new_slot(key, fill).map(|place| place.slot)
+        self.0.fill_new_slot(key, |slot, _| fill(slot)).map(|place| place.slot)
     }
 
     /// False when the disk has no space for the chunk. Those before it can still be committed.

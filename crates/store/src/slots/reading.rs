@@ -181,10 +181,11 @@ impl<D: Disk> SlotFiles<D> {
         Ok(file.map(|file| file.at(place.offset_bytes, key.size.bytes().into())))
     }
 
-    /// Drops a chunk's blocks from the kernel's cache. The open descriptor would hide that its file was deleted or truncated.
+    /// Drops a chunk's blocks from the kernel's cache, unless direct reads bypass that anyway. The open descriptor would hide that its file was deleted or truncated.
     pub(crate) fn uncache(&self, key: ChunkKey, home: &Home) {
         if !planted(Mutant::ScrubTrustsOpenFile)
             && let Ok(Some(blocks)) = self.open_by_name(key, home, OpenMode::ReadOnly)
+            && blocks.direct_descriptor().is_none()
         {
             blocks.drop_cached_pages();
         }

@@ -10,6 +10,7 @@ use super::page_pool::PageQueue;
 use super::punch_queue::Zone;
 use super::reading::SlotFiles;
 use super::written::Written;
+use crate::batch::Batch;
 use crate::chunk_entry::{Catalog, ChunkBase, Home, PageRef, Pages};
 use crate::disk::{Disk, OpenMode};
 use crate::layout::{ChunkKey, HASHES_FILE, SlotPlace};
@@ -148,7 +149,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
     pub(super) fn fill_new_slot(
         &mut self,
         key: ChunkKey,
-        fill: impl FnOnce(&Region<D::File>) -> io::Result<usize>,
+        fill: impl FnOnce(&Region<D::File>, &mut Batch<D::File>) -> io::Result<usize>,
     ) -> io::Result<SlotPlace> {
         let (place, slot) = loop {
             let place = self.files.data.take_or_create(key.pg.volume, key.size)?;
@@ -156,8 +157,8 @@ impl<'t, D: Disk> Transaction<'t, D> {
                 break (place, slot);
             }
         };
-        match fill(&slot) {
-            Ok(blocks) => self.written.add(&slot, blocks).map(|()| place),
+        match fill(&slot, &mut self.written.batch).and_then(|blocks| self.written.add(&slot, blocks)) {
+            Ok(()) => Ok(place),
             Err(error) => {
                 // The sweep of the next opening finds what a failed punch leaves.
                 let _ = self.files.data.clear(place, &slot);

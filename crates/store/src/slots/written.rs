@@ -5,6 +5,7 @@
 
 use super::reading::SlotFiles;
 use super::seek_window::Queued;
+use crate::batch::Batch;
 use crate::disk::{Disk, OpenMode, WriteBack};
 use crate::layout::{DataFileId, SlotPlace};
 use crate::mutants::{Mutant, planted};
@@ -17,6 +18,7 @@ use std::time::Instant;
 pub(super) struct Written<'f, D: Disk> {
     files: &'f SlotFiles<D>,
     open: BTreeMap<DataFileId, Region<D::File>>,
+    pub batch: Batch<D::File>,
     /// Complete only while they are few enough for a sync of each.
     unsynced: Vec<Region<D::File>>,
     /// The file that was written last, whose writeback has not begun.
@@ -32,6 +34,7 @@ impl<'f, D: Disk> Written<'f, D> {
         Self {
             files,
             open: BTreeMap::new(),
+            batch: Batch::new(),
             unsynced: Vec::new(),
             current: None,
             queued: Queued::default(),
@@ -53,7 +56,7 @@ impl<'f, D: Disk> Written<'f, D> {
         Ok(file.map(|file| file.at(place.offset_bytes, place.size.bytes().into())))
     }
 
-    /// So many blocks were written to this file, close to each other.
+    /// So many blocks were written to this file or are in the batch, close to each other.
     pub(super) fn add(&mut self, file: &Region<D::File>, blocks: usize) -> io::Result<()> {
         if blocks == 0 || planted(Mutant::CommitBeforeSync) {
             return Ok(());
@@ -64,13 +67,18 @@ impl<'f, D: Disk> Written<'f, D> {
         {
             self.unsynced.push(file.clone());
         }
+        self.queued.blocks += blocks;
+        self.queued.seeks += 1;
+        let ends_seeks = self.queued.seeks >= self.files.seek_window().seeks();
+        if ends_seeks || self.queued.blocks >= QUEUED_BLOCKS {
+            self.batch.submit()?;
+        }
+        self.queued.waited += std::mem::take(&mut self.batch.waited);
         let began = Instant::now();
         if let Some(before) = self.current.replace(file.clone()).filter(|before| !before.shares_descriptor(file)) {
             before.write_back(WriteBack::Begin)?;
         }
-        self.queued.blocks += blocks;
-        self.queued.seeks += 1;
-        if self.queued.seeks >= self.files.seek_window().seeks() {
+        if ends_seeks {
             // Writeback would end in a hard disk's cache.
             file.sync()?;
         } else if self.queued.blocks >= QUEUED_BLOCKS {
@@ -85,6 +93,7 @@ impl<'f, D: Disk> Written<'f, D> {
     }
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.batch.submit()?;
         if self.unsynced.len() > FILES_SYNCED_ONE_BY_ONE {
             self.files.disk.sync_all()?;
         } else {

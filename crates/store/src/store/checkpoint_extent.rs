@@ -7,13 +7,19 @@ use crate::disk::Disk;
 use crate::entry_ref::EntryRef;
 use crate::group::Group;
 use crate::mutants::{Mutant, planted};
-use crate::store::Store;
+use crate::store::{Store, Streams};
 use std::collections::BTreeMap;
 use weft_types::{LogPosition, PgId};
 
 /// The groups that a checkpoint does not apply up to their committed positions.
 #[derive(Default)]
 pub(crate) struct Extent(BTreeMap<PgId, LogPosition>);
+
+impl FromIterator<(PgId, LogPosition)> for Extent {
+    fn from_iter<I: IntoIterator<Item = (PgId, LogPosition)>>(ends: I) -> Self {
+        Self(ends.into_iter().collect())
+    }
+}
 
 impl Extent {
     pub fn end_of(&self, group: &Group) -> LogPosition {
@@ -55,7 +61,10 @@ impl<D: Disk> Store<D> {
         self.segment_bytes() / 2
     }
 
-    pub(crate) fn checkpoint_extent(&self) -> Extent {
+    pub(crate) fn checkpoint_extent(&self, streams: Streams) -> Extent {
+        if streams == Streams::Spare && !self.checkpoints_in_steps() && !self.checkpoints.lacked_space() {
+            return self.extent_before_streams();
+        }
         // On a full disk the oldest entries may fit only after a later deletion.
         let deletes = |group: &Group| group.removed.last().is_some_and(|removed| removed.position > group.applied);
         if !self.checkpoints_in_steps() || self.checkpoints.lacked_space() && self.groups.values().any(deletes) {

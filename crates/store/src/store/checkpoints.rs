@@ -5,7 +5,7 @@
 
 use super::checkpoint_extent::{Extent, apply_to};
 use super::checkpoint_state::Job;
-use super::{Store, encode};
+use super::{Store, Streams, encode};
 use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome};
 use crate::damage::Verdict;
 use crate::disk::Disk;
@@ -35,6 +35,14 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When the disk has failed.
     pub fn begin_checkpoint(&mut self) -> Result<Option<CheckpointJob<D>>> {
+        self.begin_checkpoint_beside(Streams::Apply)
+    }
+
+    /// As [`Self::begin_checkpoint`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn begin_checkpoint_beside(&mut self, streams: Streams) -> Result<Option<CheckpointJob<D>>> {
         self.check()?;
         if self.checkpoints.is_busy() {
             return Ok(None);
@@ -57,7 +65,7 @@ impl<D: Disk> Store<D> {
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        self.job().map(Some)
+        self.job(streams).map(Some)
     }
 
     /// Whether a checkpoint should remove more dead chunks. It waits for the space of the last ones to be returned, which paces it.
@@ -74,10 +82,10 @@ impl<D: Disk> Store<D> {
         self.groups.values().map(Group::dead_chunks).sum()
     }
 
-    fn job(&mut self) -> Result<CheckpointJob<D>> {
+    fn job(&mut self, streams: Streams) -> Result<CheckpointJob<D>> {
         let task = if self.checkpoints.lacked_space() { SlotTask::ApplyOnFullDisk } else { SlotTask::Apply };
         let writer = SlotCheckpoint { slots: self.slots().clone(), catalog: self.groups.catalog(), task };
-        let extent = &self.checkpoint_extent();
+        let extent = &self.checkpoint_extent(streams);
         let sync = self.sync_scope()?;
         let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
         let may_archive = !self.checkpoints.lacked_space();
@@ -89,7 +97,7 @@ impl<D: Disk> Store<D> {
             config: self.config.clone(),
             taken: self.ledger.reset_taken(),
             groups: self.groups.values().map(|group| self.plan_group(group, extent.end_of(group))).collect(),
-            incoming: self.incoming.offer(&self.incoming_still_needed(extent)),
+            incoming: self.incoming.offer(&self.incoming_applied(extent), &self.incoming_still_needed(extent)),
             removals: self.removals.clone(),
             state: self.disk_state(as_of, extent, archive.as_ref()),
             first_live_before: self.journal.first_live(),
@@ -100,6 +108,15 @@ impl<D: Disk> Store<D> {
         self.checkpoints.job_begins(Job::Checkpoint);
         self.slots().files.bump_epoch();
         Ok(CheckpointJob { deferred: self.journal.backlog.due(), sync, plan, writer, repairs, archive })
+    }
+
+    /// Those with an entry that the next checkpoint applies.
+    fn incoming_applied(&self, extent: &Extent) -> BTreeSet<Tag> {
+        let applied = self
+            .groups
+            .values()
+            .flat_map(|g| g.entries.range(g.first_after(g.applied)..g.first_after(extent.end_of(g))));
+        applied.filter_map(|entry| entry.incoming).collect()
     }
 
     /// By entries that the next checkpoint does not apply.

@@ -13,7 +13,7 @@ use crate::store::{JournalMark, Store, encode};
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, Entry, LogPosition, PgId};
 
-/// Brings deferred writes into the page cache, on any thread.
+/// Makes deferred writes, on any thread.
 pub struct WriteJob<D: Disk>(Due<D::File>);
 
 impl<D: Disk> WriteJob<D> {
@@ -52,7 +52,7 @@ impl<D: Disk> Store<D> {
         JournalMark(self.journal.head())
     }
 
-    /// Everything up to this mark is in the page cache, unless the disk has failed.
+    /// Everything up to this mark outlives the process, unless the disk has failed.
     pub fn written_mark(&self) -> JournalMark {
         JournalMark(self.journal.backlog.written_to().unwrap_or_else(|| self.journal.flushed()))
     }
@@ -101,16 +101,16 @@ impl<D: Disk> Store<D> {
         if failed.is_empty() { Ok(()) } else { self.rescue(&failed) }
     }
 
-    /// Whether staging entries with so much data would write the backlog here first.
-    pub fn is_backlog_full(&self, more_bytes: usize) -> bool {
-        // Entries leave a segment free, so a rescue always has room.
+    /// Whether staging more would write the backlog here first. The size of an append does not count, or small ones would starve large ones.
+    pub fn is_backlog_full(&self) -> bool {
+        // An append fits the journal with all its data and leaves a segment free, so a rescue always has room.
         let most_bytes = self.config.backlog_bytes.min(self.journal.segment_bytes() as usize / 2);
-        self.is_deferring() && self.journal.backlog.bytes() + self.journal.staged_bytes() + more_bytes > most_bytes
+        self.is_deferring() && self.journal.backlog.bytes() + self.journal.staged_bytes() >= most_bytes
     }
 
-    /// Before entries with so much data are staged.
-    pub(crate) fn bound_backlog(&mut self, more_bytes: usize) -> Result<()> {
-        if self.is_backlog_full(more_bytes) { self.stop_deferring() } else { Ok(()) }
+    /// Before entries are staged.
+    pub(crate) fn bound_backlog(&mut self) -> Result<()> {
+        if self.is_backlog_full() { self.stop_deferring() } else { Ok(()) }
     }
 
     /// Journals the blocks that their incoming slots did not take. A replay ends at the first record of such an entry unless a mark covers it,

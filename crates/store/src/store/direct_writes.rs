@@ -14,6 +14,7 @@ use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
 
 const MAX_SLOTS: usize = 256;
+/// Of those that are not full. Each may cost a seek, while the full slots of a stream follow each other.
 const MAX_UNSYNCED_SLOTS: usize = 32;
 /// Over a chunk that is stored, a stream begins with a write that is so many times larger.
 const OVERWRITE_FACTOR: u16 = 4;
@@ -50,7 +51,6 @@ impl<D: Disk> Store<D> {
         self.incoming.count_bytes(tag, bytes);
         self.incoming.pace.unsynced_bytes += bytes;
         let held = self.incoming.slots.get_mut(&tag)?;
-        held.is_unread = readers == Readers::Nobody;
         // Also after an error, for nobody knows what these blocks hold then.
         held.written.as_mut()?.extend(range.blocks().map(|block| block.0));
         held.written_at = self.journal.head();
@@ -86,8 +86,10 @@ impl<D: Disk> Store<D> {
     fn begin_slot(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
         let (incoming, synced) = (&self.incoming, self.journal.synced());
         let is_first = self.group(pg).ok()?.base(chunk).is_none() && !incoming.open.contains_key(&(pg, chunk));
+        // A slow disk would seek for each scattered write before it is acknowledged.
+        let is_first = is_first && (range.first.0 == 0 || !self.has_slow_seeks());
         let begins_stream = range.first.0 == 0 && range.count / OVERWRITE_FACTOR >= self.config.direct_blocks;
-        let unsynced = incoming.slots.values().filter(|held| held.written_at >= synced);
+        let unsynced = incoming.slots.values().filter(|held| held.written_at >= synced && !held.is_full());
         if !(is_first || begins_stream) || incoming.slots.len() >= MAX_SLOTS || unsynced.count() >= MAX_UNSYNCED_SLOTS {
             return None;
         }

@@ -153,7 +153,12 @@ impl<D: Disk> Store<D> {
             Some(Err(error)) => return Err(copy_of(error)).during("reading the journal"),
             None => {}
         }
-        let (file, mut bytes) = (&self.blocks_at(lap)?.file, vec![0; length]);
+        let file = &self.blocks_at(lap)?.file;
+        // Direct writes leave nothing in the page cache, except perhaps a stale page.
+        if file.direct_descriptor().is_some() {
+            return Ok(None);
+        }
+        let mut bytes = vec![0; length];
         // The load meets an error again, and notes the bad sector.
         let read = file.file().try_read_at(&mut bytes, file.offset_in_file(offset.into())).ok().flatten();
         Ok((read == Some(length)).then(|| bytes.into()))

@@ -21,6 +21,7 @@ mod repair;
 mod reserves;
 mod room;
 mod slot_replay;
+mod stream_ends;
 mod trims;
 
 pub use deferring::WriteJob;
@@ -32,6 +33,7 @@ pub use recover::RecoveryReport;
 pub use repair::{RepairSync, Repaired};
 pub use reserves::ReserveJob;
 pub use room::CheckpointsFree;
+pub use stream_ends::Streams;
 pub use trims::{TrimJob, TrimOutcome, TrimWork};
 
 use crate::ballast::Ballast;
@@ -98,7 +100,6 @@ pub struct JournalMark(pub(crate) JournalPosition);
 /// Who may soon read what is appended to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Readers {
-    Nobody,
     Clients,
     /// A member that is being copied to follows this log too. It may need entries after they are applied.
     ClientsAndLaggard,
@@ -308,7 +309,7 @@ impl<D: Disk> Store<D> {
     /// As `append`.
     pub fn stage<E: Borrow<Entry>>(&mut self, pg: PgId, entries: &[E], readers: Readers) -> Result<()> {
         self.check()?;
-        self.bound_backlog(entries.iter().map(|entry| entry.borrow().data.len()).sum())?;
+        self.bound_backlog()?;
         let mut bodies = std::mem::take(&mut self.scratch);
         bodies.clear();
         let group = self.group(pg)?;

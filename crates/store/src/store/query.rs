@@ -18,6 +18,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
 use weft_types::limits::MAX_LAYERS;
+use weft_types::read_route::ReadRoute;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
     TruncateGeneration,
@@ -118,6 +119,7 @@ impl<D: Disk> Store<D> {
             epoch: self.slots().files.epoch(),
             reader: self.chunks.reader(),
             trust: trust(),
+            route: ReadRoute::PageCache,
             below: Vec::new(),
             to_map: None,
         })

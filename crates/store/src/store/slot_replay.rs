@@ -49,7 +49,8 @@ impl<D: Disk> IncomingBlocks for IncomingSlots<'_, D> {
         let Some(place) = place else { return Ok(Some(Vec::new())) };
         let (slot, mut bytes) =
             (self.open(place)?.at(place.offset_bytes, place.size.bytes().into()), vec![0; entry.range_bytes()]);
-        slot.read_at(&mut bytes, bytes_of_blocks(entry.range.first.0.into())).during_with(|| place.file.path())?;
+        slot.read_direct_at(&mut bytes, bytes_of_blocks(entry.range.first.0.into()))
+            .during_with(|| place.file.path())?;
         Ok(Some(bytes))
     }
 }

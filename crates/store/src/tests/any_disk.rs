@@ -101,6 +101,9 @@ file_methods! {
     try_read_at(buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>>;
     read_exact_at(buffer: &mut [u8], offset: u64) -> io::Result<()>;
     descriptor() -> Option<BorrowedFd<'_>>;
+    direct_descriptor() -> Option<BorrowedFd<'_>>;
+    read_direct_at(buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    completion_rank(offset: u64) -> u64;
     write_at(bytes: &[u8], offset: u64) -> io::Result<()>;
     sync_data() -> io::Result<()>;
     write_back(how: WriteBack) -> io::Result<()>;
@@ -111,6 +114,7 @@ file_methods! {
     allocated_bytes() -> io::Result<Option<u64>>;
     holes(offset: u64, length: u64) -> io::Result<Vec<Range<u64>>>;
     unshare() -> io::Result<()>;
+    note_used();
     was_used() -> bool;
     allocate(offset: u64, length: u64) -> io::Result<()>;
     zero(offset: u64, length: u64) -> io::Result<()>;

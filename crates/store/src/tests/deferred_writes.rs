@@ -109,7 +109,7 @@ fn the_owner_touches_no_file_while_it_defers() {
 
 #[test]
 fn the_owner_writes_itself_when_the_backlog_is_full() {
-    let backlog_bytes = 5 * BLOCK_SIZE + 4096;
+    let backlog_bytes = 4 * BLOCK_SIZE;
     let (_, mut store) = deferring(&StoreConfig { backlog_bytes, page_bytes: 1, ..config() });
     let waits = |index| {
         append(&mut store, index);
@@ -120,6 +120,10 @@ fn the_owner_writes_itself_when_the_backlog_is_full() {
 
 #[test]
 fn blocks_that_an_incoming_slot_does_not_take_go_to_the_journal() {
+    super::slots::catches(&[Mutant::RecordWithoutBlocks], rescues_blocks);
+}
+
+fn rescues_blocks() {
     let (disk, mut store) = deferring(&config());
     append(&mut store, 0);
     let end = append(&mut store, 1);

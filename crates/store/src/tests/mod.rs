@@ -4,6 +4,7 @@ mod any_disk;
 mod aside;
 mod attacks;
 mod bad_sectors;
+mod block_io;
 mod checkpoint_reads;
 mod cold_reads;
 mod crash;

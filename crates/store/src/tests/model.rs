@@ -9,7 +9,7 @@ use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
-    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
+    ReplicaState, Store, StoreConfig, StoreError, Streams, SyncJob, SyncOutcome, TrimJob, TrimWork,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -536,8 +536,11 @@ impl<D: TestDisk> World<D> {
         match self.checkpoint.take() {
             None => {
                 let index = self.index();
-                self.checkpoint =
-                    self.store().begin_checkpoint()?.map(|job| (CheckpointOrOutcome::Job(Box::new(job)), index));
+                let streams = if index % 2 == 0 { Streams::Spare } else { Streams::Apply };
+                self.checkpoint = self
+                    .store()
+                    .begin_checkpoint_beside(streams)?
+                    .map(|job| (CheckpointOrOutcome::Job(Box::new(job)), index));
                 Ok(())
             }
             Some((CheckpointOrOutcome::Job(job), index)) => {

@@ -9,6 +9,7 @@ mod backups_to_s3;
 mod blocked_logs;
 mod boxes_come_and_go;
 mod busy_host;
+mod cached_disks;
 mod cached_names;
 mod changed_vms;
 mod client_identities;

@@ -29,6 +29,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OnceCell, Semaphore};
 use weft_types::map::{ClusterMap, NodeState};
+use weft_types::read_route::{ReadRoute, RecentReads};
 use weft_types::{ChunkId, DiskId, NodeId, SessionId};
 
 const FILE_LIFETIME: Duration = Duration::from_secs(30);
@@ -65,6 +66,7 @@ struct LocalDisk {
     readers: Readers,
     ring: std::cell::OnceCell<Option<RingReader>>,
     misses: Cell<u32>,
+    recent_misses: RefCell<RecentReads>,
     is_watched: Cell<bool>,
 }
 
@@ -205,7 +207,15 @@ impl LocalReplicas {
             let slot = self.slot(&disk, chunk)?;
             files.push(slot.file.get_or_init(|| Box::pin(self.open(&disk, &read, chunk))).await.clone()?);
         }
-        disk.readers.read(read, files).await
+        let route = match read.runs[..] {
+            // A read through layers has many short runs, which a thread would read one after the other. The first read of a chunk comes here
+            // for its file, also when it is cached.
+            [(run, chunk)] if !files[0].is_cached(run) => {
+                disk.recent_misses.borrow_mut().route(read.pg.volume, chunk, run)
+            }
+            _ => ReadRoute::PageCache,
+        };
+        disk.readers.read(read, files, route).await
     }
 
     pub fn close(&self, read: &LocalRead) {

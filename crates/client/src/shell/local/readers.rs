@@ -1,14 +1,18 @@
 //! The threads that wait for one local disk: for the cold reads that its ring does not take, and for the last close of a deleted file.
 //!
-//! A thread starts all queued reads before it waits for the first, so a few threads keep a deep queue at the device. Guarantees: the session's
+//! A thread starts all queued reads before it waits for the first, so a few threads keep a deep queue at the device. A direct read takes a
+//! thread by itself. Guarantees: the session's
 //! thread never waits here; threads and queue are bounded, also while the disk hangs.
 
 use super::slot_file::SlotFile;
 use crate::core::{Event, LocalRead};
 use crate::shell::pool::{Pool, Queue, Taken};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use weft_types::aligned;
 use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
+use weft_types::read_route::ReadRoute;
 
 const MOST_THREADS: usize = 4;
 
@@ -16,6 +20,7 @@ struct Job {
     read: LocalRead,
     /// One for each run.
     files: Vec<Arc<SlotFile>>,
+    route: ReadRoute,
     done: oneshot::Sender<Event>,
 }
 
@@ -25,9 +30,10 @@ impl Job {
     }
 
     fn run(self) {
-        let mut bytes = vec![0; self.read.blocks.byte_len()];
+        let mut bytes = aligned::zeroed(self.read.blocks.byte_len());
+        let read = if self.route == ReadRoute::Direct { SlotFile::read_direct } else { SlotFile::read };
         for ((run, chunk), file) in self.read.runs.iter().zip(&self.files) {
-            if let Err(error) = file.read(*run, &mut bytes[self.read.place_of(*run)]) {
+            if let Err(error) = read(file, *run, &mut bytes[self.read.place_of(*run)]) {
                 return tracing::warn!(disk = %self.read.replica.disk, %chunk, %error, "a local read failed; asking the primary");
             }
         }
@@ -38,6 +44,7 @@ impl Job {
 #[derive(Default)]
 struct Waiting {
     jobs: Vec<Job>,
+    direct: VecDeque<Job>,
     to_close: Vec<Arc<SlotFile>>,
 }
 
@@ -51,15 +58,19 @@ impl Waiting {
     }
 }
 
-/// One thread takes all that waits.
+/// One thread takes all buffered reads that wait, and they go first.
 impl Queue for Waiting {
     fn ready(&self) -> usize {
-        usize::from(!self.jobs.is_empty() || !self.to_close.is_empty())
+        usize::from(!self.jobs.is_empty() || !self.to_close.is_empty()) + self.direct.len()
     }
 
     fn take(&mut self) -> Option<Taken<Self>> {
-        let all = (self.ready() > 0).then(|| std::mem::take(self))?;
-        Some((Box::new(|| all.run()), |_| {}))
+        if self.jobs.is_empty() && self.to_close.is_empty() {
+            let job = self.direct.pop_front()?;
+            return Some((Box::new(|| job.run()), |_| {}));
+        }
+        let (jobs, to_close) = (std::mem::take(&mut self.jobs), std::mem::take(&mut self.to_close));
+        Some((Box::new(|| Self { jobs, to_close, direct: VecDeque::new() }.run()), |_| {}))
     }
 }
 
@@ -73,12 +84,15 @@ impl Default for Readers {
 
 impl Readers {
     /// `None` after an error, and when the queue is full.
-    pub async fn read(&self, read: LocalRead, files: Vec<Arc<SlotFile>>) -> Option<Event> {
+    pub async fn read(&self, read: LocalRead, files: Vec<Arc<SlotFile>>, route: ReadRoute) -> Option<Event> {
         let (done, ended) = oneshot::channel();
         // Without a thread the read is late, and goes to the primary.
         self.0.add(|queue| {
-            if queue.jobs.len() < MAX_CLIENT_OPERATIONS_IN_FLIGHT {
-                queue.jobs.push(Job { read, files, done });
+            let job = Job { read, files, route, done };
+            match route {
+                _ if queue.jobs.len() + queue.direct.len() >= MAX_CLIENT_OPERATIONS_IN_FLIGHT => {}
+                ReadRoute::PageCache => queue.jobs.push(job),
+                ReadRoute::Direct => queue.direct.push_back(job),
             }
         });
         ended.await.ok()

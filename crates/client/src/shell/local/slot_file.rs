@@ -81,6 +81,14 @@ impl SlotFile {
         self.file.read_exact_at(buffer, self.offset_of(run))
     }
 
+    /// Reads past the page cache into an aligned buffer. A mount that may not open the node's file by itself reads through the cache.
+    pub fn read_direct(&self, run: BlockRange, buffer: &mut [u8]) -> io::Result<()> {
+        match weft_local::direct_io::reopen(self.file.as_fd()) {
+            Ok(direct) => File::from(direct).read_exact_at(buffer, self.offset_of(run)),
+            Err(_) => self.read(run, buffer),
+        }
+    }
+
     pub fn descriptor(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }

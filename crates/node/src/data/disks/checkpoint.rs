@@ -9,7 +9,7 @@ use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use weft_store::{CheckpointOutcome, Disk, Store, StoreError, TrimJob, TrimOutcome, TrimWork};
+use weft_store::{CheckpointOutcome, Disk, Store, StoreError, Streams, TrimJob, TrimOutcome, TrimWork};
 use weft_types::{BootTime, DiskId};
 
 /// Share of the journal in use from which it is checkpointed without pause.
@@ -115,7 +115,7 @@ impl<P: Pool> Checkpointing<P> {
             return Ok(());
         }
         (self.trimmed_last, self.is_awaited) = (false, false);
-        let Some(job) = store.begin_checkpoint()? else {
+        let Some(job) = store.begin_checkpoint_beside(if pressed { Streams::Spare } else { Streams::Apply })? else {
             self.ended = now;
             return Ok(());
         };

@@ -26,7 +26,8 @@ use weft_store::scrub::Progress;
 use weft_store::{CheckpointsFree, JournalMark, Repaired, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
-use weft_types::{BlockIndex, BootTime, ChunkId, DiskId, Entry, Incarnation, PgId};
+use weft_types::read_route::{ReadRoute, RecentReads};
+use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Entry, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,6 +51,7 @@ pub(crate) struct LocalDisk<H: Host> {
     id: DiskId,
     cache_life: CacheLife,
     is_hard_disk: bool,
+    recent_reads: RecentReads,
     /// As of the last tick, so that a read costs no look at the clock.
     was_stalled: bool,
     failed: Option<String>,
@@ -109,6 +111,7 @@ impl<H: Host> LocalDisk<H> {
             id,
             cache_life,
             is_hard_disk,
+            recent_reads: RecentReads::default(),
             was_stalled: false,
             failed,
             lacks_space: false,
@@ -228,11 +231,19 @@ impl<H: Host> LocalDisk<H> {
 
     /// Whether the data thread must not even begin a read. One that asks not to wait still waits for the file's extents, and for a punch.
     pub(super) fn reads_only_on_threads(&self) -> bool {
-        self.was_stalled
-            || self.latency.is_probed
-            || self.store.may_be_punching()
-            || self.store.has_slow_seeks()
-            || self.is_hard_disk && !self.store.has_fast_seeks()
+        self.was_stalled || self.latency.is_probed || self.store.may_be_punching() || self.seeks_slowly()
+    }
+
+    fn seeks_slowly(&self) -> bool {
+        self.store.has_slow_seeks() || self.is_hard_disk && !self.store.has_fast_seeks()
+    }
+
+    /// A hard disk keeps the page cache for all reads, because read-ahead saves it seeks between streams.
+    pub(crate) fn route_of(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> ReadRoute {
+        match self.recent_reads.route(pg.volume, chunk, range) {
+            ReadRoute::Direct if !self.seeks_slowly() => ReadRoute::Direct,
+            _ => ReadRoute::PageCache,
+        }
     }
 
     /// The leader has found it sick, and it still does not answer. Waiting for it would hold up the other disks.
@@ -260,8 +271,7 @@ impl<H: Host> LocalDisk<H> {
                     self.checkpointing.start_if_due(self.id, &mut self.store, now)?;
                     return Ok(false);
                 }
-                let is_full = self.store.is_backlog_full(entries.iter().map(|entry| entry.data.len()).sum());
-                Ok(!is_full || self.drain(now)?)
+                Ok(!self.store.is_backlog_full())
             }
             Action::RepairBlock { chunk, .. } if !self.store.has_hashes(pg, &[*chunk]) => Ok(false),
             Action::SaveState { .. }

@@ -108,7 +108,7 @@ impl<H: Host> Disks<H> {
                     .and_then(|()| store.prepare_layered_read(read.key.pg, read.chunk, read.range, &read.lineage))
             });
             let job = match job {
-                Ok(job) => job,
+                Ok(job) => job.by_route(read.route),
                 Err(error) => return Some(told(&read, Err(error), counters)),
             };
             // The scrub goes to the threads at once: its reads are long and nobody waits for them.

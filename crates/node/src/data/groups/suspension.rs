@@ -115,9 +115,12 @@ impl<H: Host> Machines<'_, H> {
         }
     }
 
-    /// Resumes the replicas whose disks take their actions now.
+    /// Resumes the replicas whose disks take their actions now. The longest wait ends first, because they compete for the backlog.
     pub(crate) fn resume(&mut self) {
-        for key in self.groups.suspended.keys().copied().collect::<Vec<_>>() {
+        let mut waiting: Vec<_> =
+            self.groups.suspended.iter().map(|(key, suspended)| (suspended.since, *key)).collect();
+        waiting.sort_unstable();
+        for (_, key) in waiting {
             let Some(suspended) = self.groups.suspended.remove(&key) else { continue };
             if suspended.actions.first().is_some_and(|first| matches!(self.can_take(key, first), Ok(false))) {
                 self.groups.suspended.insert(key, suspended);

@@ -1,4 +1,4 @@
-//! What machines have said and nobody may hear yet, because entries of their group are not in the page cache (design 6.2).
+//! What machines have said and nobody may hear yet, because entries of their group are not written (design 6.2).
 //!
 //! Guarantees: what one replica says leaves in order; replicas do not wait for each other. Must not know: who writes, and how
 //! anything leaves.

@@ -74,11 +74,8 @@ impl AppliedMap {
     }
 
     pub(crate) fn readers(&self, key: GroupKey) -> Readers {
-        match (self.leading.get(&key.pg) == Some(&key.disk), self.lagging.contains(&key.pg)) {
-            (false, _) => Readers::Nobody,
-            (true, false) => Readers::Clients,
-            (true, true) => Readers::ClientsAndLaggard,
-        }
+        let leads_laggard = self.leading.get(&key.pg) == Some(&key.disk) && self.lagging.contains(&key.pg);
+        if leads_laggard { Readers::ClientsAndLaggard } else { Readers::Clients }
     }
 
     pub(crate) fn record(&self, pg: PgId) -> Option<&PgRecord> {

@@ -247,6 +247,21 @@ fn a_writer_that_hangs_holds_up_its_replicas_and_what_waits_for_it_is_bounded() 
 }
 
 #[test]
+fn a_full_backlog_suspends_the_replica_and_the_data_thread_waits_for_no_write() {
+    let mut bench = Bench::new(None);
+    let before = bench.disk.writes();
+    let mut appends = 0;
+    while bench.node.counters.replica_suspensions == 0 {
+        bench.acknowledge(LARGE_BLOCKS);
+        appends += 1;
+        assert!(appends < 16, "the backlog has no bound");
+    }
+    assert_eq!((bench.disk.writes(), bench.messages()), (before, 0));
+    (0..3).for_each(|_| bench.let_the_writer_work());
+    assert_eq!(bench.messages(), appends);
+}
+
+#[test]
 fn hashes_that_are_not_in_memory_are_read_by_another_thread() {
     let (ticket, chunk) = (ReadTicket(1), ChunkId { object: ObjectId(1), index: ChunkIndex(0) });
     let stat = || Action::ReadObject { ticket, object: chunk.object, lineage: Lineage::default() };

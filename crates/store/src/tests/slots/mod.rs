@@ -3,6 +3,7 @@
 mod costs;
 mod cuts;
 mod damage;
+mod direct_io;
 mod formatting;
 mod histories;
 mod holes;

@@ -1,0 +1,72 @@
+//! Gathers the blocks that a checkpoint writes, so that the device gets many requests at once (design 6.10).
+//!
+//! Guarantees: a batch is empty after it was submitted, also after an error. Must not know: chunks, syncs.
+
+use crate::disk::DiskFile;
+use crate::region::Region;
+use crate::region::block_io::{self, BlockWrite};
+use bytes::BytesMut;
+use std::io;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use weft_types::{BLOCK_SIZE, aligned};
+
+pub(crate) const BATCH_BLOCKS: usize = 256;
+
+pub(crate) struct Batch<F> {
+    /// Aligned. It is allocated for the first block.
+    buffer: BytesMut,
+    /// A slot, the offset in it, and the place in the buffer.
+    writes: Vec<(Region<F>, u64, Range<usize>)>,
+    /// For the device, since this was last reset.
+    pub waited: Duration,
+    pub has_failed: bool,
+}
+
+impl<F: DiskFile> Batch<F> {
+    pub(crate) fn new() -> Self {
+        Self { buffer: BytesMut::new(), writes: Vec::new(), waited: Duration::ZERO, has_failed: false }
+    }
+
+    /// Queues a write of at most [`BATCH_BLOCKS`], and returns its buffer for the caller to overwrite.
+    ///
+    /// # Errors
+    /// Those of earlier writes, which have to make room.
+    pub(crate) fn push(&mut self, slot: &Region<F>, offset: u64, blocks: usize) -> io::Result<&mut [u8]> {
+        let length_bytes = blocks * BLOCK_SIZE;
+        if self.buffer.is_empty() {
+            self.buffer = aligned::zeroed(BATCH_BLOCKS * BLOCK_SIZE);
+        }
+        if self.used_bytes() + length_bytes > self.buffer.len() {
+            self.submit()?;
+        }
+        let place = self.used_bytes()..self.used_bytes() + length_bytes;
+        match self.writes.last_mut() {
+            Some((last, at, of_last)) if last.is_same(slot) && *at + of_last.len() as u64 == offset => {
+                of_last.end = place.end
+            }
+            _ => self.writes.push((slot.clone(), offset, place.clone())),
+        }
+        Ok(&mut self.buffer[place])
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.writes.last().map_or(0, |(.., place)| place.end)
+    }
+
+    /// Waits until all queued writes have completed.
+    pub(crate) fn submit(&mut self) -> io::Result<()> {
+        let (queued, began) = (std::mem::take(&mut self.writes), Instant::now());
+        let writes = queued.iter().map(|(slot, offset, place)| BlockWrite {
+            slot,
+            offset: *offset,
+            bytes: &self.buffer[place.clone()],
+        });
+        let errors = block_io::write_all(&writes.collect::<Vec<_>>()).into_iter().filter_map(Result::err);
+        // A lack of space is retried, so it must not hide a failing device.
+        let worst = errors.min_by_key(crate::error::is_no_space);
+        self.waited += began.elapsed();
+        self.has_failed |= worst.is_some();
+        worst.map_or(Ok(()), Err)
+    }
+}
