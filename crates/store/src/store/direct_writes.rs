@@ -18,7 +18,7 @@ const MAX_SLOTS: usize = 256;
 const MAX_UNSYNCED_SLOTS: usize = 32;
 /// Over a chunk that is stored, a stream begins with a write that is so many times larger.
 const OVERWRITE_FACTOR: u16 = 4;
-/// After so many syncs in a row that did not pay, large writes go to the journal for a while: somebody flushes often, and waits for each slot.
+/// After so many awaited syncs in a row that did not pay, large writes go to the journal for a while: somebody flushes often, and waits for each slot.
 const POOR_SYNCS: u32 = 2;
 /// That while, in units of `direct_sync_bytes`.
 const PAUSE_FACTOR: u64 = 32;
@@ -111,8 +111,8 @@ impl<D: Disk> Store<D> {
         Some(self.incoming.hold(place, &file, Some(BTreeSet::new()), self.journal.head()))
     }
 
-    /// A sync of the journal begins.
-    pub(crate) fn pace_direct_writes(&mut self) {
+    /// A sync begins that a client waits for. Periodic syncs do not count, or a slow stream would be written twice.
+    pub fn note_awaited_sync(&mut self) {
         let (pace, worth_bytes) = (&mut self.incoming.pace, self.config.direct_sync_bytes);
         match std::mem::take(&mut pace.unsynced_bytes) {
             0 => {}

@@ -95,7 +95,6 @@ impl<D: Disk> Store<D> {
         }
         self.journal_committed()?;
         let Some(scope) = self.sync_scope()? else { return Ok(None) };
-        self.pace_direct_writes();
         if planted(Mutant::MarkBeforeFsync) {
             self.put_mark(scope.to)?;
         }

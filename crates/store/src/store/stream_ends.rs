@@ -38,7 +38,8 @@ fn first_spared(group: &Group, filling: &BTreeSet<Tag>) -> usize {
 
 impl<D: Disk> Store<D> {
     pub(super) fn extent_before_streams(&self) -> Extent {
-        if self.incoming.is_empty() {
+        // Spared entries keep all later ones of their groups in the journal, whose writers would wait for one more checkpoint.
+        if self.incoming.bytes() <= self.journal_backlog_bytes() {
             return Extent::default();
         }
         let (filling, mut budget_bytes) = (self.incoming.filling(), self.incoming.bytes() / 2);

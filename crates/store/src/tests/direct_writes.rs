@@ -49,12 +49,17 @@ fn writes_go_to_the_journal_beside_a_laggard_while_each_is_flushed_and_when_room
     store.stage(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)], Readers::ClientsAndLaggard).unwrap();
     assert!(store.incoming().slots.is_empty());
 
-    let (_, mut store) = direct(&StoreConfig { direct_sync_bytes: 64 << 10, ..StoreConfig::small() });
-    for index in 0..6 {
-        append(&mut store, index, 0, 2, 100);
-        store.sync_now().unwrap();
+    for (is_awaited, slots) in [(true, 2), (false, 4)] {
+        let (_, mut store) = direct(&StoreConfig { direct_sync_bytes: 64 << 10, ..StoreConfig::small() });
+        for index in 0..4 {
+            append(&mut store, index, 0, 2, 100);
+            if is_awaited {
+                store.note_awaited_sync();
+            }
+            store.sync_now().unwrap();
+        }
+        assert_eq!(store.incoming().slots.len(), slots);
     }
-    assert_eq!(store.incoming().slots.len(), 2);
 
     let (disk, mut store) = direct(&StoreConfig::small());
     store.refresh_space().unwrap();

@@ -26,7 +26,7 @@ const STREAM_BLOCKS: u16 = 64;
 
 fn config() -> StoreConfig {
     let (segment_bytes, ballast_bytes, reserve_bytes) = (2 << 20, 4 << 20, 8 << 20);
-    StoreConfig { segment_bytes, ballast_bytes, reserve_bytes, direct_sync_bytes: 0, ..StoreConfig::default() }
+    StoreConfig { segment_bytes, ballast_bytes, reserve_bytes, ..StoreConfig::default() }
 }
 
 fn chunk(index: u32) -> ChunkId {

@@ -92,6 +92,7 @@ impl<P: Pool> Checkpointing<P> {
         if self.running {
             return Ok(());
         }
+        let streams = if pressed && !short() { Streams::Spare } else { Streams::Apply };
         let is_due = pressed
             || self.is_awaited
             || !self.no_room && (store.is_removal_due() || store.has_unwritten_repairs())
@@ -115,7 +116,7 @@ impl<P: Pool> Checkpointing<P> {
             return Ok(());
         }
         (self.trimmed_last, self.is_awaited) = (false, false);
-        let Some(job) = store.begin_checkpoint_beside(if pressed { Streams::Spare } else { Streams::Apply })? else {
+        let Some(job) = store.begin_checkpoint_beside(streams)? else {
             self.ended = now;
             return Ok(());
         };

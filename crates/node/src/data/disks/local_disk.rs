@@ -70,6 +70,8 @@ struct Syncing<P> {
     running: bool,
     /// Somebody waits for what was appended since the running sync began.
     wanted: bool,
+    /// A replica has asked for the next sync, which is then more than the periodic one.
+    is_requested: bool,
     began: BootTime,
     /// Groups with something not covered by the running sync.
     dirty: BTreeSet<PgId>,
@@ -91,6 +93,7 @@ impl<H: Host> LocalDisk<H> {
             outcomes,
             running: false,
             wanted: false,
+            is_requested: false,
             began: now,
             dirty: BTreeSet::new(),
             covered: BTreeSet::new(),
@@ -399,6 +402,7 @@ impl<H: Host> LocalDisk<H> {
 
     pub(crate) fn want_sync(&mut self, pg: PgId) {
         self.sync.dirty.insert(pg);
+        self.sync.is_requested = true;
         if !std::mem::replace(&mut self.sync.wanted, true) && !self.sync.running && self.store.has_staged_records() {
             // The sync stages what is missing, and meets the same error.
             let _ = self.store.stage_commit_points();
@@ -441,6 +445,9 @@ impl<H: Host> LocalDisk<H> {
         }
         self.sync.wanted = false;
         self.sync.began = now;
+        if std::mem::take(&mut self.sync.is_requested) {
+            self.store.note_awaited_sync();
+        }
         let groups = std::mem::take(&mut self.sync.dirty);
         let Some(job) = self.store.begin_sync()? else { return Ok(self.news(groups)) };
         self.sync.covered = groups;
