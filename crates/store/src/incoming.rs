@@ -30,6 +30,8 @@ pub(crate) fn slot_in(body: &[u8], data: &[u8]) -> Option<Slot> {
 #[derive(Default)]
 pub(crate) struct Pace {
     pub unsynced_bytes: u64,
+    /// Synced, and not yet set against a sync.
+    pub saved_bytes: u64,
     pub poor_syncs: u32,
     pub pause_bytes: u64,
 }

@@ -20,7 +20,9 @@ const MAX_UNSYNCED_SLOTS: usize = 32;
 const OVERWRITE_FACTOR: u16 = 4;
 /// After so many awaited syncs in a row that did not pay, large writes go to the journal for a while: somebody flushes often, and waits for each slot.
 const POOR_SYNCS: u32 = 2;
-/// That while, in units of `direct_sync_bytes`.
+/// One flush reaches a disk group by group, and on flash each group may get a sync of its own. So earlier bytes pay for up to so many syncs.
+const SAVED_SYNCS: u64 = 16;
+/// The pause, in units of `direct_sync_bytes`.
 const PAUSE_FACTOR: u64 = 32;
 
 impl<D: Disk> Store<D> {
@@ -114,11 +116,15 @@ impl<D: Disk> Store<D> {
     /// A sync begins that a client waits for. Periodic syncs do not count, or a slow stream would be written twice.
     pub fn note_awaited_sync(&mut self) {
         let (pace, worth_bytes) = (&mut self.incoming.pace, self.config.direct_sync_bytes);
-        match std::mem::take(&mut pace.unsynced_bytes) {
-            0 => {}
-            bytes if bytes >= worth_bytes => pace.poor_syncs = 0,
-            _ if pace.poor_syncs + 1 < POOR_SYNCS => pace.poor_syncs += 1,
-            _ => (pace.poor_syncs, pace.pause_bytes) = (0, PAUSE_FACTOR * worth_bytes),
+        let bytes = std::mem::take(&mut pace.unsynced_bytes);
+        if bytes == 0 {
+            return;
+        }
+        let saved_bytes = (pace.saved_bytes + bytes).min(SAVED_SYNCS * worth_bytes);
+        pace.saved_bytes = saved_bytes.saturating_sub(worth_bytes);
+        pace.poor_syncs = if saved_bytes >= worth_bytes { 0 } else { pace.poor_syncs + 1 };
+        if pace.poor_syncs == POOR_SYNCS {
+            (pace.poor_syncs, pace.pause_bytes) = (0, PAUSE_FACTOR * worth_bytes);
         }
     }
 }
