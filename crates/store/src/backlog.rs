@@ -12,6 +12,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use weft_types::{EntryHeader, PgId};
 
 /// What a write counts besides its bytes, so that the number of short ones is bounded too.
@@ -42,6 +43,8 @@ struct Queue<F> {
     failure: Option<io::Error>,
     /// How often writes have left it without being made.
     gaps: u64,
+    /// Of the batches of direct writes since the owner last asked.
+    longest_batch: Duration,
 }
 
 impl<F> Queue<F> {
@@ -69,7 +72,8 @@ pub(crate) struct Backlog<F>(Arc<Shared<F>>);
 
 impl<F: DiskFile> Backlog<F> {
     pub(crate) fn new() -> Self {
-        let queue = Queue { writes: VecDeque::new(), bytes: 0, done: 0, failure: None, gaps: 0 };
+        let queue =
+            Queue { writes: VecDeque::new(), bytes: 0, done: 0, failure: None, gaps: 0, longest_batch: Duration::ZERO };
         Self(Arc::new(Shared { queue: Mutex::new(queue), writing: Mutex::new(()) }))
     }
 
@@ -100,6 +104,10 @@ impl<F: DiskFile> Backlog<F> {
     pub(crate) fn due(&self) -> Due<F> {
         let queue = lock(&self.0.queue);
         Due { shared: Arc::clone(&self.0), to: queue.done + queue.writes.len() as u64, gaps: queue.gaps }
+    }
+
+    pub(crate) fn take_longest_batch(&self) -> Duration {
+        std::mem::take(&mut lock(&self.0.queue).longest_batch)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -141,13 +149,7 @@ impl<F: DiskFile> Due<F> {
         while self.waiting(&lock(&self.shared.queue))? > 0 {
             let _writing = lock(&self.shared.writing);
             let batch = self.next_batch()?;
-            let to_slots = batch.iter().filter(|write| write.entry.is_some());
-            let to_slots = to_slots.map(|write| BlockWrite {
-                slot: &write.segment.file,
-                offset: write.offset.into(),
-                bytes: &write.bytes,
-            });
-            let mut slot_results = block_io::write_all(&to_slots.collect::<Vec<_>>()).into_iter();
+            let mut slot_results = self.write_slots(&batch).into_iter();
             for write in batch {
                 let written = match write.entry.as_ref().and_then(|_| slot_results.next()) {
                     Some(Err(_)) if planted(Mutant::RecordWithoutBlocks) => Ok(()),
@@ -163,6 +165,21 @@ impl<F: DiskFile> Due<F> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a result for each write of the batch that goes to an incoming slot.
+    fn write_slots(&self, batch: &[Arc<Write<F>>]) -> Vec<io::Result<()>> {
+        let to_slots = batch.iter().filter(|write| write.entry.is_some());
+        let writes: Vec<_> = to_slots
+            .map(|write| BlockWrite { slot: &write.segment.file, offset: write.offset.into(), bytes: &write.bytes })
+            .collect();
+        let began = writes.iter().any(|write| write.slot.is_direct()).then(Instant::now);
+        let results = block_io::write_all(&writes);
+        if let Some(began) = began {
+            let longest = &mut lock(&self.shared.queue).longest_batch;
+            *longest = began.elapsed().max(*longest);
+        }
+        results
     }
 
     /// How many of them have yet to be made.

@@ -11,10 +11,11 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use weft_types::{BLOCK_SIZE, aligned};
 
-pub(crate) const BATCH_BLOCKS: usize = 256;
+/// 4 MiB. A hard disk without a write cache loses a rotation between two batches of a stream.
+pub(crate) const BATCH_BLOCKS: usize = 1024;
 
 pub(crate) struct Batch<F> {
-    /// Aligned. It is allocated for the first block.
+    /// Aligned. It is allocated for the first block, and its pages are touched only as they are needed.
     buffer: BytesMut,
     /// A slot, the offset in it, and the place in the buffer.
     writes: Vec<(Region<F>, u64, Range<usize>)>,
@@ -34,13 +35,14 @@ impl<F: DiskFile> Batch<F> {
     /// Those of earlier writes, which have to make room.
     pub(crate) fn push(&mut self, slot: &Region<F>, offset: u64, blocks: usize) -> io::Result<&mut [u8]> {
         let length_bytes = blocks * BLOCK_SIZE;
-        if self.buffer.is_empty() {
-            self.buffer = aligned::zeroed(BATCH_BLOCKS * BLOCK_SIZE);
+        if self.buffer.capacity() == 0 {
+            self.buffer = aligned::with_capacity(0, BATCH_BLOCKS * BLOCK_SIZE);
         }
-        if self.used_bytes() + length_bytes > self.buffer.len() {
+        if self.used_bytes() + length_bytes > BATCH_BLOCKS * BLOCK_SIZE {
             self.submit()?;
         }
         let place = self.used_bytes()..self.used_bytes() + length_bytes;
+        self.buffer.resize(self.buffer.len().max(place.end), 0);
         match self.writes.last_mut() {
             Some((last, at, of_last)) if last.is_same(slot) && *at + of_last.len() as u64 == offset => {
                 of_last.end = place.end

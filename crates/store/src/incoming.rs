@@ -4,7 +4,7 @@
 //! go there, and what a checkpoint does with them.
 
 use crate::chunk_entry::Slot;
-use crate::disk::Disk;
+use crate::disk::{Disk, WriteBack};
 use crate::layout::{DataFileId, SlotPlace};
 use crate::mutants::{Mutant, planted};
 use crate::record::le32;
@@ -14,6 +14,7 @@ use crate::state::JournalPosition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use weft_types::io_route::IoRoute;
 use weft_types::{ChunkId, PgId};
 
 /// The data of a slot entry's record. The record's own checksums do not cover data.
@@ -34,6 +35,8 @@ pub(crate) struct Pace {
     pub saved_bytes: u64,
     pub poor_syncs: u32,
     pub pause_bytes: u64,
+    /// So much more goes through the page cache, because direct writes were slow.
+    pub buffered_bytes: u64,
 }
 
 /// An incoming slot as a checkpoint sees it.
@@ -75,11 +78,19 @@ pub(crate) struct Incoming<D: Disk> {
 /// The incoming slots that have to be durable with the journal's records.
 pub(crate) struct IncomingScope<D: Disk> {
     files: Vec<Arc<Segment<D::File>>>,
+    /// Those that were written through the page cache, where they would only evict what guests read.
+    buffered: Vec<Arc<Segment<D::File>>>,
 }
 
 impl<D: Disk> IncomingScope<D> {
     pub(crate) fn run(&self) -> io::Result<()> {
-        self.files.iter().try_for_each(|segment| segment.file.sync())
+        if !self.buffered.is_empty() {
+            // All are on their way first, so that the file system commits their places once.
+            self.files.iter().try_for_each(|segment| segment.file.write_back(WriteBack::Begin))?;
+        }
+        self.files.iter().try_for_each(|segment| segment.file.sync())?;
+        self.buffered.iter().for_each(|segment| segment.file.drop_cached_pages());
+        Ok(())
     }
 }
 
@@ -104,13 +115,14 @@ impl<D: Disk> Incoming<D> {
     /// `None` when the journal alone has to be synced.
     pub(crate) fn scope(&self, synced: JournalPosition) -> Option<IncomingScope<D>> {
         let unsynced = self.slots.values().filter(|held| held.written.is_some() && held.written_at >= synced);
-        let mut files: Vec<Arc<Segment<D::File>>> = Vec::new();
+        let (mut files, mut buffered): (Vec<Arc<Segment<D::File>>>, _) = (Vec::new(), Vec::new());
         for held in unsynced.filter(|_| !planted(Mutant::SkipIncomingSync)) {
+            buffered.extend((!held.segment.file.is_direct()).then(|| Arc::clone(&held.segment)));
             if !files.iter().any(|known| known.file.shares_descriptor(&held.segment.file)) {
                 files.push(Arc::clone(&held.segment));
             }
         }
-        (!files.is_empty()).then_some(IncomingScope { files })
+        (!files.is_empty()).then_some(IncomingScope { files, buffered })
     }
 
     /// The slots that wait for more blocks of their chunks.
@@ -160,13 +172,14 @@ impl<D: Disk> Incoming<D> {
     pub(crate) fn hold(
         &mut self,
         place: SlotPlace,
-        file: &Region<D::File>,
+        (file, route): (&Region<D::File>, IoRoute),
         written: Option<BTreeSet<u16>>,
         head: JournalPosition,
     ) -> Tag {
         self.count = self.count.wrapping_add(1);
         let tag = TAG_BIT | self.count;
-        let segment = Arc::new(Segment::new(file.at(place.offset_bytes, place.size.bytes().into()), tag.into()));
+        let segment =
+            Arc::new(Segment::new(file.at(place.offset_bytes, place.size.bytes().into()).by_route(route), tag.into()));
         self.slots.insert(tag, Held { place, segment, written, bytes: 0, written_at: head });
         tag
     }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use weft_types::checksum::block_hashes;
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, ObjectId, VolumeId};
 
 /// What is believed without proof: more than nothing only with a planted bug.
@@ -67,7 +67,7 @@ pub(crate) enum Contents {
 
 pub struct PlannedRead<D: Disk> {
     pub(crate) volume: VolumeId,
-    pub(crate) route: ReadRoute,
+    pub(crate) route: IoRoute,
     /// Aligned for a direct read.
     pub(crate) bytes: BytesMut,
     /// Without the pages.
@@ -95,7 +95,7 @@ impl<D: Disk> PlannedRead<D> {
     }
 
     fn direct_descriptor_of<'r>(&self, run: &'r Run<D>) -> Option<BorrowedFd<'r>> {
-        (self.route == ReadRoute::Direct).then(|| run.source.direct_descriptor()).flatten()
+        (self.route == IoRoute::Direct).then(|| run.source.direct_descriptor()).flatten()
     }
 
     /// Reads all runs of a direct read at once. Blocking.

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use weft_types::aligned;
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, ObjectId, PgId, block_hash};
 
 /// A prepared read. Cheap to make, may run on any thread, may run more than once.
@@ -35,7 +35,7 @@ pub struct ReadJob<D: Disk> {
     /// Of the slots, when the job was prepared.
     pub(crate) epoch: u64,
     pub(crate) trust: Trust,
-    pub(crate) route: ReadRoute,
+    pub(crate) route: IoRoute,
     /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
     pub(crate) below: Vec<(Self, u32)>,
     /// A map that the hashes of `below` complete, with the place of each of them in the lineage.
@@ -89,9 +89,9 @@ enum Need {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fetch {
     /// By whoever gets the [`PlannedRead`].
-    Planned(ReadRoute),
+    Planned(IoRoute),
     /// One run after the other, which tells bad blocks from races.
-    Now(ReadRoute),
+    Now(IoRoute),
 }
 
 /// What a read has not got so far.
@@ -119,7 +119,7 @@ impl<D: Disk> Lacks<D> {
 impl<D: Disk> ReadJob<D> {
     /// The default is the page cache.
     #[must_use]
-    pub fn by_route(self, route: ReadRoute) -> Self {
+    pub fn by_route(self, route: IoRoute) -> Self {
         Self { route, ..self }
     }
 
@@ -142,8 +142,8 @@ impl<D: Disk> ReadJob<D> {
         self.read(Waiting::Allowed, self.route)
     }
 
-    fn read(&self, waiting: Waiting, route: ReadRoute) -> Result<ReadOutcome> {
-        if route == ReadRoute::Direct
+    fn read(&self, waiting: Waiting, route: IoRoute) -> Result<ReadOutcome> {
+        if route == IoRoute::Direct
             && let Some(outcome) = self.execute(waiting, Fetch::Planned(route))?.and_then(PlannedRead::read_direct)
         {
             return Ok(outcome);
@@ -161,7 +161,7 @@ impl<D: Disk> ReadJob<D> {
             stored.uncache();
             stored.slots().scrub_pages(&stored.home)?;
         }
-        let outcome = self.read(Waiting::Once, ReadRoute::Direct)?;
+        let outcome = self.read(Waiting::Once, IoRoute::Direct)?;
         if self.range.end() == u32::from(self.size.blocks()) {
             self.stored.iter().for_each(StoredChunk::uncache);
         }
@@ -175,8 +175,8 @@ impl<D: Disk> ReadJob<D> {
         }
         let (Fetch::Planned(route) | Fetch::Now(route)) = fetch;
         let mut bytes = match route {
-            ReadRoute::Direct => aligned::zeroed(self.range.byte_len()),
-            ReadRoute::PageCache => BytesMut::zeroed(self.range.byte_len()),
+            IoRoute::Direct => aligned::zeroed(self.range.byte_len()),
+            IoRoute::PageCache => BytesMut::zeroed(self.range.byte_len()),
         };
         let (clear, bad, unread, hidden) = Default::default();
         let mut lacks = Lacks { fetch, clear, bad, unreadable: false, unread, hidden, planned_bytes: bytes.len() };
@@ -405,7 +405,7 @@ impl<D: Disk> ReadJob<D> {
             });
             return Step::Continue;
         };
-        let read = if route == ReadRoute::Direct { Region::read_direct_at } else { Region::read_at };
+        let read = if route == IoRoute::Direct { Region::read_direct_at } else { Region::read_at };
         let whole_run_failed = match read(file, buffer, offset) {
             Ok(got) => {
                 buffer[got..].fill(0);
@@ -430,7 +430,7 @@ impl<D: Disk> ReadJob<D> {
                 return Step::Retry;
             }
             // A buffered read that has raced with a direct write can leave a stale page behind.
-            let may_be_stale = readable && route == ReadRoute::PageCache && file.is_slot();
+            let may_be_stale = readable && route == IoRoute::PageCache && file.is_direct();
             if may_be_stale
                 && !planted(Mutant::StalePageIsDamage)
                 && read_block(file, bytes, offset).is_ok()

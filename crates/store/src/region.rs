@@ -10,6 +10,7 @@ use block_io::BlockWrite;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use weft_types::io_route::IoRoute;
 
 struct OpenFile<F> {
     file: F,
@@ -22,6 +23,8 @@ pub(crate) struct Region<F> {
     start_bytes: u64,
     /// `None` for the whole file.
     length_bytes: Option<u64>,
+    /// Of writes and of direct reads. Only slots can be direct, because the records of a journal are not aligned.
+    route: IoRoute,
 }
 
 impl<F> Clone for Region<F> {
@@ -32,12 +35,21 @@ impl<F> Clone for Region<F> {
 
 impl<F> Region<F> {
     pub(crate) fn whole(file: F) -> Self {
-        Self { open: Arc::new(OpenFile { file, syncs: Syncs::default() }), start_bytes: 0, length_bytes: None }
+        Self {
+            open: Arc::new(OpenFile { file, syncs: Syncs::default() }),
+            start_bytes: 0,
+            length_bytes: None,
+            route: IoRoute::PageCache,
+        }
     }
 
     /// Another region of the same file. `start_bytes` counts from the file's start.
     pub(crate) fn at(&self, start_bytes: u64, length_bytes: u64) -> Self {
-        Self { open: Arc::clone(&self.open), start_bytes, length_bytes: Some(length_bytes) }
+        Self { open: Arc::clone(&self.open), start_bytes, length_bytes: Some(length_bytes), route: IoRoute::Direct }
+    }
+
+    pub(crate) fn by_route(self, route: IoRoute) -> Self {
+        Self { route, ..self }
     }
 
     pub(crate) fn file(&self) -> &F {
@@ -48,8 +60,8 @@ impl<F> Region<F> {
         self.start_bytes + offset
     }
 
-    pub(crate) const fn is_slot(&self) -> bool {
-        self.length_bytes.is_some()
+    pub(crate) fn is_direct(&self) -> bool {
+        self.route == IoRoute::Direct
     }
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {
@@ -70,14 +82,13 @@ impl<F: DiskFile> Region<F> {
         self.file().read_exact_at(buffer, self.offset_in_file(offset))
     }
 
-    /// Only slots are read directly, because the records of a journal are not aligned.
     pub(crate) fn direct_descriptor(&self) -> Option<BorrowedFd<'_>> {
-        self.is_slot().then(|| self.file().direct_descriptor()).flatten()
+        self.is_direct().then(|| self.file().direct_descriptor()).flatten()
     }
 
-    /// Reads a slot from the device, and a whole file through the page cache.
+    /// Reads from the device, unless the region is written through the page cache.
     pub(crate) fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.is_slot() {
+        if self.is_direct() {
             self.file().read_direct_at(buffer, self.offset_in_file(offset))
         } else {
             self.read_at(buffer, offset)
@@ -89,12 +100,12 @@ impl<F: DiskFile> Region<F> {
         if got == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// A slot takes only whole blocks, and writes them directly. A dirty page beside a direct write would make the next sync fail.
+    /// A slot takes only whole blocks.
     pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if self.is_slot() {
+        if self.is_direct() {
             return block_io::write_all(&[BlockWrite { slot: self, offset, bytes }]).into_iter().collect();
         }
-        self.file().write_at(bytes, offset)
+        self.file().write_at(bytes, self.offset_of_change(offset, bytes.len() as u64)?)
     }
 
     pub(crate) fn zero(&self, offset: u64, length: u64) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use tokio::sync::mpsc;
 use weft_replication::{Event, ReadTicket, RequestToken};
 use weft_store::{LoadOutcome, ReadOutcome, StoreError};
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{BlockRange, BootTime, ChunkId, DiskId, Lineage};
 
 /// The tick after which a read began.
@@ -51,7 +51,7 @@ pub(crate) struct BlockRead {
     pub(crate) chunk: ChunkId,
     pub(crate) range: BlockRange,
     pub(crate) lineage: Lineage,
-    pub(crate) route: ReadRoute,
+    pub(crate) route: IoRoute,
 }
 
 /// Who reads.

@@ -27,7 +27,7 @@ use weft_types::{ChunkId, ChunkSize, Effect, LogPosition, PgId};
 /// Above this many files one syncfs is cheaper than a sync of each.
 pub(crate) const FILES_SYNCED_ONE_BY_ONE: usize = 8;
 /// A checkpoint waits for the disk after so many blocks. Syncs of journals, which guests wait for, queue behind no more than that.
-pub(crate) const QUEUED_BLOCKS: usize = 1024;
+pub(crate) const QUEUED_BLOCKS: usize = crate::batch::BATCH_BLOCKS;
 /// A checkpoint looks at so many dead chunks of each group for each one that it may remove.
 const DEAD_CANDIDATES_PER_REMOVAL: usize = 4;
 

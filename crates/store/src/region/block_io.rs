@@ -29,10 +29,7 @@ pub(crate) fn write_all<F: DiskFile>(writes: &[BlockWrite<'_, F>]) -> Vec<io::Re
     let mut results: Vec<io::Result<()>> = writes.iter().map(|_| Ok(())).collect();
     let (mut direct, mut others) = (Vec::new(), Vec::new());
     for (at, write) in writes.iter().enumerate() {
-        match (
-            write.slot.offset_of_change(write.offset, write.bytes.len() as u64),
-            write.slot.file().direct_descriptor(),
-        ) {
+        match (write.slot.offset_of_change(write.offset, write.bytes.len() as u64), write.slot.direct_descriptor()) {
             (Err(error), _) => results[at] = Err(error),
             (Ok(offset), None) => others.push((write.slot.file().completion_rank(offset), at, offset)),
             (Ok(offset), Some(file)) => {

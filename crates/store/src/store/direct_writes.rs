@@ -4,17 +4,20 @@
 //! sync has to wait for. Must not know: replay.
 
 use crate::backlog::Write;
-use crate::disk::{Disk, OpenMode};
+use crate::config::DeviceSpeed;
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::mutants::{Mutant, planted};
 use crate::segment::Tag;
 use crate::store::{Readers, Store};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
+use weft_types::io_route::IoRoute;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
 
 const MAX_SLOTS: usize = 256;
-/// Of those that are not full. Each may cost a seek, while the full slots of a stream follow each other.
+/// Full slots that were written directly do not count, because they add nothing to the time of a sync.
 const MAX_UNSYNCED_SLOTS: usize = 32;
 /// Over a chunk that is stored, a stream begins with a write that is so many times larger.
 const OVERWRITE_FACTOR: u16 = 4;
@@ -24,8 +27,25 @@ const POOR_SYNCS: u32 = 2;
 const SAVED_SYNCS: u64 = 16;
 /// The pause, in units of `direct_sync_bytes`.
 const PAUSE_FACTOR: u64 = 32;
+/// All writes of a disk wait behind a batch of direct ones. After a batch that took longer, the page cache takes the next `BUFFERED_BYTES`.
+const SLOW_BATCH: Duration = Duration::from_millis(100);
+const BUFFERED_BYTES: u64 = 1 << 30;
+/// The largest folio of the page cache. One that spans a buffered and a direct slot can make the file's next sync fail (decision 0076).
+const FOLIO_BYTES: u32 = 2 << 20;
 
 impl<D: Disk> Store<D> {
+    /// For a new incoming slot. A slow device limits a stream before the page cache does, and acknowledgements must not wait for its seeks.
+    fn incoming_route(&mut self) -> IoRoute {
+        if self.journal.backlog.take_longest_batch() > SLOW_BATCH && self.config.device_speed == DeviceSpeed::Measured {
+            self.incoming.pace.buffered_bytes = BUFFERED_BYTES;
+        }
+        if self.incoming.pace.buffered_bytes > 0 || self.has_slow_seeks() {
+            IoRoute::PageCache
+        } else {
+            IoRoute::Direct
+        }
+    }
+
     /// What lies in incoming slots may need its room twice.
     fn has_room_for_incoming(&self) -> bool {
         self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes()) >= 2 * self.journal.total_bytes()
@@ -42,6 +62,7 @@ impl<D: Disk> Store<D> {
             return None;
         }
         let bytes = entry.data.len() as u64;
+        self.incoming.pace.buffered_bytes = self.incoming.pace.buffered_bytes.saturating_sub(bytes);
         if self.incoming.pace.pause_bytes > 0 {
             self.incoming.pace.pause_bytes = self.incoming.pace.pause_bytes.saturating_sub(bytes);
             return None;
@@ -88,10 +109,11 @@ impl<D: Disk> Store<D> {
     fn begin_slot(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
         let (incoming, synced) = (&self.incoming, self.journal.synced());
         let is_first = self.group(pg).ok()?.base(chunk).is_none() && !incoming.open.contains_key(&(pg, chunk));
-        // A slow disk would seek for each scattered write before it is acknowledged.
-        let is_first = is_first && (range.first.0 == 0 || !self.has_slow_seeks());
         let begins_stream = range.first.0 == 0 && range.count / OVERWRITE_FACTOR >= self.config.direct_blocks;
-        let unsynced = incoming.slots.values().filter(|held| held.written_at >= synced && !held.is_full());
+        let unsynced = incoming
+            .slots
+            .values()
+            .filter(|held| held.written_at >= synced && !(held.is_full() && held.segment.file.is_direct()));
         if !(is_first || begins_stream) || incoming.slots.len() >= MAX_SLOTS || unsynced.count() >= MAX_UNSYNCED_SLOTS {
             return None;
         }
@@ -101,6 +123,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn take_slot(&mut self, pg: PgId) -> Option<Tag> {
+        let route = self.incoming_route();
         let data = &self.slots().files.data;
         let place = data.take(pg.volume, self.group(pg).ok()?.chunk_size)?;
         let open =
@@ -110,7 +133,16 @@ impl<D: Disk> Store<D> {
             data.want_spares();
             return None;
         };
-        Some(self.incoming.hold(place, &file, Some(BTreeSet::new()), self.journal.head()))
+        let route = match (route, file.file().direct_descriptor()) {
+            (IoRoute::PageCache, Some(_)) if place.size.bytes() < FOLIO_BYTES => {
+                data.give_back(place);
+                return None;
+            }
+            // A simulated disk has no descriptors, and models direct writes all the same.
+            (_, None) if file.file().descriptor().is_some() => IoRoute::PageCache,
+            _ => route,
+        };
+        Some(self.incoming.hold(place, (&file, route), Some(BTreeSet::new()), self.journal.head()))
     }
 
     /// A sync begins that a client waits for. Periodic syncs do not count, or a slow stream would be written twice.

@@ -17,8 +17,8 @@ use crate::stored::{ChunkLocation, StoredChunk, found_in, found_with};
 use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
+use weft_types::io_route::IoRoute;
 use weft_types::limits::MAX_LAYERS;
-use weft_types::read_route::ReadRoute;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
     TruncateGeneration,
@@ -119,7 +119,7 @@ impl<D: Disk> Store<D> {
             epoch: self.slots().files.epoch(),
             reader: self.chunks.reader(),
             trust: trust(),
-            route: ReadRoute::PageCache,
+            route: IoRoute::PageCache,
             below: Vec::new(),
             to_map: None,
         })

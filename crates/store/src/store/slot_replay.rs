@@ -17,6 +17,7 @@ use crate::replicas::Replicas;
 use crate::slots::Slots;
 use crate::state::JournalPosition;
 use std::collections::BTreeMap;
+use weft_types::io_route::IoRoute;
 use weft_types::{ChunkId, ChunkSize, PgId, VolumeId};
 
 pub(super) struct IncomingSlots<'s, D: Disk> {
@@ -99,7 +100,8 @@ impl<'s, D: Disk> IncomingSlots<'s, D> {
             // In another slot the blocks are bad, and are repaired.
             let another = || self.slots.files.data.take_or_create(pg.volume, group.chunk_size);
             let place = place.map_or_else(another, Ok).during(DATA_DIR)?;
-            let tag = self.incoming.hold(place, &self.open(place)?, None, JournalPosition::default());
+            let tag =
+                self.incoming.hold(place, (&self.open(place)?, IoRoute::Direct), None, JournalPosition::default());
             for position in positions {
                 let at = group.first_after(position) - 1;
                 group.entries[at].incoming = Some(tag);

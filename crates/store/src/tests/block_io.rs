@@ -6,12 +6,12 @@ use crate::disk::OpenMode;
 use crate::fault::{PowerLoss, SimDisk};
 use crate::region::Region;
 use crate::region::block_io::{self, BlockRead, BlockWrite};
-use crate::{Disk, DiskFile, ReadOutcome, RealDisk, Store, StoreConfig};
+use crate::{DeviceSpeed, Disk, DiskFile, ReadOutcome, RealDisk, Store, StoreConfig};
 use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use weft_types::read_route::ReadRoute;
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, aligned};
+use weft_types::io_route::IoRoute;
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize, LogPosition, aligned};
 
 /// `None` where the file system has no direct I/O.
 fn directory_with_direct_io() -> Option<(tempfile::TempDir, AnyDisk)> {
@@ -99,7 +99,7 @@ fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
         ReadOutcome::Done { bytes, bad } if bad.is_empty() => bytes,
         other => panic!("{other:?}"),
     };
-    let streamed = bytes_of(job().by_route(ReadRoute::Direct).run());
+    let streamed = bytes_of(job().by_route(IoRoute::Direct).run());
     assert!(streamed[..BLOCK_SIZE] == block_bytes(100) && streamed == bytes_of(job().run_from_device()));
     assert_eq!(cached_pages(&path), 0);
 
@@ -107,6 +107,26 @@ fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
     let cached = cached_pages(&path);
     assert!(cached > 0 && streamed == bytes_of(job().run_from_device()));
     assert_eq!(cached_pages(&path), cached, "the scrub has evicted what guests read");
+}
+
+#[test]
+fn a_slow_disk_takes_large_writes_through_the_page_cache_and_those_of_small_chunks_through_the_journal() {
+    for (chunk_bytes, routes) in [(2 << 20, &[false][..]), (1 << 20, &[])] {
+        let Some((directory, disk)) = directory_with_direct_io() else { return };
+        let config = StoreConfig { device_speed: DeviceSpeed::Slow, ..StoreConfig::small() };
+        Store::format(&disk, identity(), &config).unwrap();
+        let mut store = Store::open(disk, expected(), config).unwrap().0;
+        store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();
+        store.create_pg(pg(0)).unwrap();
+        store.checkpoint_now().unwrap();
+        store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)]).unwrap();
+        let slots = store.incoming().slots.values();
+        assert_eq!(slots.clone().map(|held| held.segment.file.is_direct()).collect::<Vec<_>>(), routes);
+        let paths: Vec<_> = slots.map(|held| directory.path().join(held.place.file.path())).collect();
+        assert!(paths.iter().all(|path| cached_pages(path) > 0));
+        store.sync_now().unwrap();
+        assert!(paths.iter().all(|path| cached_pages(path) == 0));
+    }
 }
 
 #[test]

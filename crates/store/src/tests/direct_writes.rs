@@ -72,7 +72,7 @@ fn writes_go_to_the_journal_beside_a_laggard_while_each_is_flushed_and_when_room
 #[test]
 fn the_burst_of_syncs_of_one_flush_does_not_end_a_stream() {
     let (_, mut store) = direct(&StoreConfig { direct_sync_bytes: 16 << 10, ..StoreConfig::small() });
-    append(&mut store, 0, 0, BLOCKS, 100);
+    [0, 8].into_iter().for_each(|first| append(&mut store, 0, first, 8, 100));
     for first in 0..5 {
         store.note_awaited_sync();
         append(&mut store, 1, first, 1, 100);

@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OnceCell, Semaphore};
+use weft_types::io_route::{IoRoute, RecentReads};
 use weft_types::map::{ClusterMap, NodeState};
-use weft_types::read_route::{ReadRoute, RecentReads};
 use weft_types::{ChunkId, DiskId, NodeId, SessionId};
 
 const FILE_LIFETIME: Duration = Duration::from_secs(30);
@@ -213,7 +213,7 @@ impl LocalReplicas {
             [(run, chunk)] if !files[0].is_cached(run) => {
                 disk.recent_misses.borrow_mut().route(read.pg.volume, chunk, run)
             }
-            _ => ReadRoute::PageCache,
+            _ => IoRoute::PageCache,
         };
         disk.readers.read(read, files, route).await
     }

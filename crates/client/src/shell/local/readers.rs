@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_types::aligned;
+use weft_types::io_route::IoRoute;
 use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
-use weft_types::read_route::ReadRoute;
 
 const MOST_THREADS: usize = 4;
 
@@ -20,7 +20,7 @@ struct Job {
     read: LocalRead,
     /// One for each run.
     files: Vec<Arc<SlotFile>>,
-    route: ReadRoute,
+    route: IoRoute,
     done: oneshot::Sender<Event>,
 }
 
@@ -31,7 +31,7 @@ impl Job {
 
     fn run(self) {
         let mut bytes = aligned::zeroed(self.read.blocks.byte_len());
-        let read = if self.route == ReadRoute::Direct { SlotFile::read_direct } else { SlotFile::read };
+        let read = if self.route == IoRoute::Direct { SlotFile::read_direct } else { SlotFile::read };
         for ((run, chunk), file) in self.read.runs.iter().zip(&self.files) {
             if let Err(error) = read(file, *run, &mut bytes[self.read.place_of(*run)]) {
                 return tracing::warn!(disk = %self.read.replica.disk, %chunk, %error, "a local read failed; asking the primary");
@@ -84,15 +84,15 @@ impl Default for Readers {
 
 impl Readers {
     /// `None` after an error, and when the queue is full.
-    pub async fn read(&self, read: LocalRead, files: Vec<Arc<SlotFile>>, route: ReadRoute) -> Option<Event> {
+    pub async fn read(&self, read: LocalRead, files: Vec<Arc<SlotFile>>, route: IoRoute) -> Option<Event> {
         let (done, ended) = oneshot::channel();
         // Without a thread the read is late, and goes to the primary.
         self.0.add(|queue| {
             let job = Job { read, files, route, done };
             match route {
                 _ if queue.jobs.len() + queue.direct.len() >= MAX_CLIENT_OPERATIONS_IN_FLIGHT => {}
-                ReadRoute::PageCache => queue.jobs.push(job),
-                ReadRoute::Direct => queue.direct.push_back(job),
+                IoRoute::PageCache => queue.jobs.push(job),
+                IoRoute::Direct => queue.direct.push_back(job),
             }
         });
         ended.await.ok()

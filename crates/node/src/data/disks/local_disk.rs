@@ -24,9 +24,9 @@ use std::time::Duration;
 use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
 use weft_store::{CheckpointsFree, JournalMark, Repaired, Store, StoreError, SyncOutcome};
+use weft_types::io_route::{IoRoute, RecentReads};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
-use weft_types::read_route::{ReadRoute, RecentReads};
 use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Entry, Incarnation, PgId};
 
 /// How often free space is asked for.
@@ -242,10 +242,10 @@ impl<H: Host> LocalDisk<H> {
     }
 
     /// A hard disk keeps the page cache for all reads, because read-ahead saves it seeks between streams.
-    pub(crate) fn route_of(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> ReadRoute {
+    pub(crate) fn route_of(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> IoRoute {
         match self.recent_reads.route(pg.volume, chunk, range) {
-            ReadRoute::Direct if !self.seeks_slowly() => ReadRoute::Direct,
-            _ => ReadRoute::PageCache,
+            IoRoute::Direct if !self.seeks_slowly() => IoRoute::Direct,
+            _ => IoRoute::PageCache,
         }
     }
 

@@ -20,7 +20,7 @@ use weft_proto::replication::{Envelope, Message as PeerMessage};
 use weft_replication::{Action, Event, Report};
 use weft_store::{Repaired, StoreError};
 use weft_types::error::NotServing;
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{DataError, Entry, EventKind};
 
 impl<H: Host> Machines<'_, H> {
@@ -114,10 +114,8 @@ impl<H: Host> Machines<'_, H> {
                 }
             }
             Action::ReadBlocks { ticket, chunk, range, lineage } => {
-                let route = self
-                    .disks
-                    .get_mut(key.disk)
-                    .map_or(ReadRoute::PageCache, |disk| disk.route_of(key.pg, chunk, range));
+                let route =
+                    self.disks.get_mut(key.disk).map_or(IoRoute::PageCache, |disk| disk.route_of(key.pg, chunk, range));
                 let read = BlockRead { key, reader: Reader::Machine(ticket), chunk, range, lineage, route };
                 if let Some(outcome) = self.disks.read(read, self.counters) {
                     self.groups.news.push_back((key, Event::BlocksRead { ticket, outcome }));

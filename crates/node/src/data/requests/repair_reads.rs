@@ -10,7 +10,7 @@ use crate::data::jobs::{BlockRead, Reader};
 use std::time::Instant;
 use weft_proto::data::ReadRequest;
 use weft_replication::{ReadOutcome, Reply, RequestToken};
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{BlockRange, DataError, Lineage};
 
 pub(crate) fn serve<H: Host>(
@@ -26,7 +26,7 @@ pub(crate) fn serve<H: Host>(
     match machines.groups.groups.iter().find(|(key, _)| key.pg == request.pg) {
         Some((key, group)) if whole && end <= group.chunk_size.bytes() => {
             let read = BlockRead {
-                route: ReadRoute::PageCache,
+                route: IoRoute::PageCache,
                 key: *key,
                 reader: Reader::Peer(token),
                 chunk: request.chunk,

@@ -19,7 +19,7 @@ use weft_store::disk::OpenMode;
 use weft_store::fault::{PowerLoss, SimDisk};
 use weft_store::{DeviceSpeed, Disk as _, DiskFile as _, StoreConfig};
 use weft_types::checksum::block_hashes;
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ClusterId, Effect, Entry, EntryHeader, Epoch, Incarnation,
     Lineage, LogPosition, MapVersion, NodeId, ObjectId, Sequence, TruncateGeneration,
@@ -99,14 +99,8 @@ impl Bench {
 
     fn reads_on_the_data_thread(&mut self) -> bool {
         let (reader, range) = (Reader::Machine(ReadTicket(1)), BlockRange::new(BlockIndex(0), 1));
-        let read = BlockRead {
-            key: KEY,
-            reader,
-            chunk: CHUNK,
-            range,
-            lineage: Lineage::default(),
-            route: ReadRoute::PageCache,
-        };
+        let read =
+            BlockRead { key: KEY, reader, chunk: CHUNK, range, lineage: Lineage::default(), route: IoRoute::PageCache };
         self.node.disks.read(read, &mut self.node.counters).is_some()
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::admin::{DamagedBlock, Verified, VerifyReplica};
 use weft_replication::ReadOutcome;
-use weft_types::read_route::ReadRoute;
+use weft_types::io_route::IoRoute;
 use weft_types::{BLOCK_SIZE, BlockRange, BootTime, ChunkId, ErrorKind, Lineage};
 
 /// 64 MiB, which even a busy hard disk reads well within the deadline of a request.
@@ -140,7 +140,7 @@ pub(super) async fn damaged_in<N: Access>(
         chunk,
         range,
         lineage: Lineage::NONE,
-        route: ReadRoute::Direct,
+        route: IoRoute::Direct,
     };
     let outcome = match node.act(|rooms| rooms.machines.disks.read(read, rooms.machines.counters)) {
         None => later.recv().await,

@@ -1,10 +1,9 @@
 //! What direct I/O must not cost a disk (design 6.10): stale pages, batches without space, and streams that a checkpoint cuts.
 
 use super::{Rig, assert_no_leaks, catches};
-use crate::batch::BATCH_BLOCKS;
 use crate::fault::PowerLoss;
 use crate::tests::model::{BLOCKS, pg};
-use crate::{Mutant, Streams, TrimWork};
+use crate::{DeviceSpeed, Mutant, StoreConfig, Streams, TrimWork};
 use weft_types::BLOCK_SIZE;
 
 #[test]
@@ -36,13 +35,11 @@ fn a_checkpoint_copies_no_stale_page_of_an_incoming_slot() {
 #[test]
 fn a_batch_that_finds_no_space_commits_none_of_its_chunks() {
     catches(&[Mutant::CommitLostBatch], || {
-        // The last chunk makes the batch overflow, which holds the blocks of all the others.
-        let chunks = (BATCH_BLOCKS / 2 + 1) as u32;
-        let mut rig = Rig::with_slots(0);
-        (0..chunks).for_each(|index| rig.write(index, 0..1));
-        rig.store.checkpoint_now().unwrap();
-        (0..chunks).for_each(|index| rig.write(index, 1..3));
-        rig.leave_free(240 * BLOCK_SIZE as u64);
+        // A slow disk submits its batch with the fourth chunk.
+        let mut rig = Rig::with_slots(4);
+        rig.restart_with(PowerLoss::KeepAll, &StoreConfig { device_speed: DeviceSpeed::Slow, ..Rig::config() });
+        (0..4).for_each(|index| rig.write(index, BLOCKS - 2..BLOCKS));
+        rig.leave_free(2 * BLOCK_SIZE as u64);
         rig.checkpoint_once();
         assert!(rig.store.is_checkpoint_unfinished());
         rig.leave_free(8 << 20);

@@ -43,8 +43,8 @@ impl Drop for HardDisk {
     }
 }
 
-#[test]
-fn a_hard_disk_stays_in_sync_under_more_scattered_writes_than_its_journal_holds() {
+/// Runs `write` on a thin image of 64 GiB, with a hard disk in one node.
+fn stays_in_sync(write: impl FnOnce(&File)) {
     // Dropped after the cluster.
     let mut devices = Vec::new();
     let cluster = Cluster::start();
@@ -56,10 +56,32 @@ fn a_hard_disk_stays_in_sync_under_more_scattered_writes_than_its_journal_holds(
     weft.ok(&format!("disk replace {old} --with {}/weft --yes", place.display()));
     let (evictions, image) = (weft.events("replica_out_of_sync"), File::create(cluster.mount().join("image")).unwrap());
     image.set_len(64 << 30).unwrap();
-    for offset in (0..9000).map(|chunk| chunk << 22) {
-        image.write_all_at(&pattern(1, offset, 8192), offset).unwrap();
-    }
+    write(&image);
     image.sync_all().unwrap();
     assert_eq!(weft.events("replica_out_of_sync"), evictions);
     cluster.assert_replicas_identical();
+}
+
+#[test]
+fn a_hard_disk_stays_in_sync_under_more_scattered_writes_than_its_journal_holds() {
+    stays_in_sync(|image| {
+        for offset in (0..9000).map(|chunk| chunk << 22) {
+            image.write_all_at(&pattern(1, offset, 8192), offset).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_hard_disk_stays_in_sync_under_deep_queues_of_streams_and_of_scattered_large_writes() {
+    const WRITERS: u64 = 32;
+    stays_in_sync(|image| {
+        let bytes = pattern(1, 0, 1 << 20);
+        let write = |writer: u64| {
+            let start = writer << 31;
+            (0..16).for_each(|mebibyte| image.write_all_at(&bytes, start + (mebibyte << 20)).unwrap());
+            (8..72)
+                .for_each(|chunk| image.write_all_at(&bytes[..64 << 10], start + (chunk << 22) + (1 << 20)).unwrap());
+        };
+        weft_store::together("writer", 0..WRITERS, write).unwrap();
+    });
 }

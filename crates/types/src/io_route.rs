@@ -1,4 +1,4 @@
-//! Which reads of a disk bypass the page cache (design 6.10).
+//! The two routes to a disk, and which reads bypass the page cache (design 6.10).
 //!
 //! A stream reads each range once, so caching it only evicts other data. Guests that boot from one template read the same ranges, so the
 //! second read of a range fills the cache. Must not know: files, clocks.
@@ -12,7 +12,7 @@ const LEAST_DIRECT_BLOCKS: u16 = 64;
 const REMEMBERED_READS: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReadRoute {
+pub enum IoRoute {
     PageCache,
     Direct,
 }
@@ -23,17 +23,17 @@ pub struct RecentReads(VecDeque<(VolumeId, ObjectId, ChunkIndex, BlockIndex)>);
 
 impl RecentReads {
     /// Records the read, so call it once for each.
-    pub fn route(&mut self, volume: VolumeId, chunk: ChunkId, range: BlockRange) -> ReadRoute {
+    pub fn route(&mut self, volume: VolumeId, chunk: ChunkId, range: BlockRange) -> IoRoute {
         // The clones of a template differ only in their layers.
         let read = (volume, chunk.object.in_layer(LayerNumber(0)), chunk.index, range.first);
         if range.count < LEAST_DIRECT_BLOCKS || self.0.contains(&read) {
-            return ReadRoute::PageCache;
+            return IoRoute::PageCache;
         }
         if self.0.len() == REMEMBERED_READS {
             self.0.pop_front();
         }
         self.0.push_back(read);
-        ReadRoute::Direct
+        IoRoute::Direct
     }
 }
 
@@ -48,9 +48,9 @@ mod tests {
             let chunk = ChunkId { object: ObjectId(5).in_layer(LayerNumber(layer)), index: ChunkIndex(index) };
             recent.route(VolumeId(1), chunk, BlockRange::new(BlockIndex(0), count))
         };
-        assert_eq!(route(1, 0, LEAST_DIRECT_BLOCKS - 1), ReadRoute::PageCache);
-        assert_eq!([route(1, 0, 256), route(2, 0, 256)], [ReadRoute::Direct, ReadRoute::PageCache]);
+        assert_eq!(route(1, 0, LEAST_DIRECT_BLOCKS - 1), IoRoute::PageCache);
+        assert_eq!([route(1, 0, 256), route(2, 0, 256)], [IoRoute::Direct, IoRoute::PageCache]);
         let long_stream = 1..=REMEMBERED_READS as u32 + 1;
-        assert!(long_stream.clone().chain(long_stream).all(|index| route(1, index, 256) == ReadRoute::Direct));
+        assert!(long_stream.clone().chain(long_stream).all(|index| route(1, index, 256) == IoRoute::Direct));
     }
 }
