@@ -536,7 +536,7 @@ impl<D: TestDisk> World<D> {
         match self.checkpoint.take() {
             None => {
                 let index = self.index();
-                let streams = if index % 2 == 0 { Streams::Spare } else { Streams::Apply };
+                let streams = if index.is_multiple_of(2) { Streams::Spare } else { Streams::Apply };
                 self.checkpoint = self
                     .store()
                     .begin_checkpoint_beside(streams)?
