@@ -29,7 +29,7 @@ const MOST_JOURNAL_ENTRIES: u64 = 16 << 20;
 /// A journal of many small writes must not be checkpointed all the time.
 const LEAST_JOURNAL_ENTRIES: u64 = 16 << 10;
 
-/// With less, only one write of a mebibyte would be in flight.
+/// A smaller backlog would let a disk's writer thread have only one write of 1 MiB in flight.
 const LEAST_BACKLOG_BYTES: u64 = 2 << 20;
 
 /// Upper bounds, in the units of whoever keeps to them.

@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::{Mutex, Once, PoisonError};
 
-/// Of one context. The kernel counts it against `fs.aio-max-nr`, which the guests' QEMU processes share.
+/// The queue depth of one AIO context. The kernel counts it against `fs.aio-max-nr`, which the guests' QEMU processes share.
 const DEPTH: usize = 128;
 const OPCODE_READ: u16 = 0;
 const OPCODE_WRITE: u16 = 1;
@@ -16,7 +16,7 @@ const OPCODE_WRITE: u16 = 1;
 /// Contexts that no thread uses now. None is destroyed, because `io_destroy` waits for an RCU grace period.
 static IDLE: Mutex<Vec<Context>> = Mutex::new(Vec::new());
 
-/// Its buffer, offset and length are aligned to blocks.
+/// One direct read or write. The caller aligns its buffer, offset and length to blocks.
 pub(crate) struct Request<'r>(libc::iocb, PhantomData<&'r mut [u8]>);
 
 impl<'r> Request<'r> {
@@ -68,7 +68,7 @@ impl Context {
         None
     }
 
-    /// Returns how many the kernel has taken, from the first on.
+    /// Returns how many requests the kernel has accepted, from the first on.
     ///
     /// # Safety
     /// The caller has to [`Self::reap`] those before it lets go of the requests.

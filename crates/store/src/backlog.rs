@@ -1,7 +1,8 @@
 //! Writes that the owner's thread has left to other threads, because the file system may make a write wait (design 6.2).
 //!
-//! Guarantees: a write to the journal begins only when all earlier writes have succeeded, while those to incoming slots are in flight
-//! together; the bytes of a write can be read here until its turn is over; none begins after the backlog is dropped. Must not know: what becomes of one that failed, and who may hear of them.
+//! Guarantees: a write to the journal begins only when all earlier writes have succeeded, while writes to incoming slots are in flight
+//! together; the backlog serves reads of a write until that write has left it; no write begins after the backlog is dropped.
+//! Must not know: what becomes of one that failed, and who may hear of them.
 
 use crate::disk::DiskFile;
 use crate::mutants::{Mutant, planted};
@@ -17,7 +18,7 @@ use weft_types::{EntryHeader, PgId};
 
 /// What a write counts besides its bytes, so that the number of short ones is bounded too.
 const WRITE_COST_BYTES: usize = 256;
-/// Of direct writes. Small writes and syncs wait behind them.
+/// The writer submits about so many bytes of direct writes at once. Small writes and syncs wait behind such a batch.
 const IN_FLIGHT_BYTES: usize = 4 << 20;
 
 pub(crate) struct Write<F> {
@@ -43,7 +44,7 @@ struct Queue<F> {
     failure: Option<io::Error>,
     /// How often writes have left it without being made.
     gaps: u64,
-    /// Of the batches of direct writes since the owner last asked.
+    /// The longest time that a batch of direct writes has taken since the store last asked.
     longest_batch: Duration,
 }
 
@@ -182,7 +183,7 @@ impl<F: DiskFile> Due<F> {
         results
     }
 
-    /// How many of them have yet to be made.
+    /// The number of due writes that no thread has made yet.
     fn waiting(&self, queue: &Queue<F>) -> Result<usize, Unwritten> {
         let waiting = self.to.saturating_sub(queue.done) as usize;
         if queue.gaps != self.gaps || waiting > 0 && queue.failure.is_some() { Err(Unwritten) } else { Ok(waiting) }

@@ -19,7 +19,7 @@ pub(crate) struct Batch<F> {
     buffer: BytesMut,
     /// A slot, the offset in it, and the place in the buffer.
     writes: Vec<(Region<F>, u64, Range<usize>)>,
-    /// For the device, since this was last reset.
+    /// The time that `submit` has waited for the device since the checkpoint last took this value.
     pub waited: Duration,
     pub has_failed: bool,
 }

@@ -62,7 +62,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn direct_descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-    /// As `read_at`, for whole blocks, and past the page cache where the file system can.
+    /// Reads whole blocks with `O_DIRECT`, or through the page cache on a file system without it. The read is short only at the end of the file.
     fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buffer, offset)
     }
@@ -100,7 +100,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn unshare(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Records a read that went through one of the descriptors.
+    /// Makes `was_used` true, for a caller that has read through a raw descriptor of this file.
     fn note_used(&self) {}
     /// Whether this descriptor was read from or written to. Until then the file system may have to load all extents of the file for a read.
     fn was_used(&self) -> bool {

@@ -31,11 +31,11 @@ pub(crate) fn slot_in(body: &[u8], data: &[u8]) -> Option<Slot> {
 #[derive(Default)]
 pub(crate) struct Pace {
     pub unsynced_bytes: u64,
-    /// Synced, and not yet set against a sync.
+    /// The bytes by which earlier syncs exceeded `direct_sync_bytes`. Later small syncs draw on them.
     pub saved_bytes: u64,
     pub poor_syncs: u32,
     pub pause_bytes: u64,
-    /// So much more goes through the page cache, because direct writes were slow.
+    /// New incoming slots are buffered for so many more bytes of large writes, because a direct batch was slow.
     pub buffered_bytes: u64,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Incoming<D: Disk> {
 /// The incoming slots that have to be durable with the journal's records.
 pub(crate) struct IncomingScope<D: Disk> {
     files: Vec<Arc<Segment<D::File>>>,
-    /// Those that were written through the page cache, where they would only evict what guests read.
+    /// The buffered slots. The sync drops their pages, which would only evict what guests read.
     buffered: Vec<Arc<Segment<D::File>>>,
 }
 
@@ -130,9 +130,11 @@ impl<D: Disk> Incoming<D> {
         self.open.values().copied().filter(|tag| self.slots.get(tag).is_some_and(|held| !held.is_full())).collect()
     }
 
-    /// Offers the slots to a checkpoint that begins. Only those stay open that it neither applies an entry of nor frees.
+    /// Offers the slots to a checkpoint that begins. A slot takes further writes only if that checkpoint neither applies nor frees it.
     pub(crate) fn offer(&mut self, applied: &BTreeSet<Tag>, still_needed: &BTreeSet<Tag>) -> BTreeMap<Tag, Offered<D>> {
-        self.open.retain(|_, tag| still_needed.contains(tag) && !applied.contains(tag));
+        self.open.retain(|_, tag| {
+            still_needed.contains(tag) && !applied.contains(tag) || planted(Mutant::KeepAppliedSlotOpen)
+        });
         let offered = |(tag, held): (&Tag, &Held<D>)| {
             let blocks = held.written.as_ref().map(BTreeSet::len);
             (

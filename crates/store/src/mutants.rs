@@ -197,6 +197,10 @@ weft_types::planted_bugs! {
     RecordWithoutBlocks,
     /// A checkpoint commits chunks whose batch of writes has found no space (design 6.10).
     CommitLostBatch,
+    /// An incoming slot takes further writes while a checkpoint adopts it (design 6.1).
+    KeepAppliedSlotOpen,
+    /// A slot that is smaller than a folio is buffered beside direct slots (design 6.10).
+    BufferSmallSlot,
     /// A stale page in the page cache counts as a bad block (design 6.10).
     StalePageIsDamage,
     /// A checkpoint copies the blocks of an incoming slot from the page cache (design 6.10).

@@ -117,7 +117,7 @@ impl<D: Disk> Lacks<D> {
 }
 
 impl<D: Disk> ReadJob<D> {
-    /// The default is the page cache.
+    /// Sets the route of the read, which is the page cache by default.
     #[must_use]
     pub fn by_route(self, route: IoRoute) -> Self {
         Self { route, ..self }

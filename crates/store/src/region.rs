@@ -23,7 +23,7 @@ pub(crate) struct Region<F> {
     start_bytes: u64,
     /// `None` for the whole file.
     length_bytes: Option<u64>,
-    /// Of writes and of direct reads. Only slots can be direct, because the records of a journal are not aligned.
+    /// The route of `write_at` and `read_direct_at`. Only slots can be direct, because the records of a journal are not aligned.
     route: IoRoute,
 }
 

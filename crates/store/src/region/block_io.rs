@@ -13,7 +13,7 @@ use weft_types::aligned;
 pub(crate) struct BlockWrite<'w, F> {
     pub slot: &'w Region<F>,
     pub offset: u64,
-    /// They are copied first unless they are aligned.
+    /// `write_all` copies these bytes first unless they are aligned in memory.
     pub bytes: &'w [u8],
 }
 
@@ -63,7 +63,7 @@ fn write_rest(file: BorrowedFd<'_>, mut bytes: &[u8], mut offset: u64) -> io::Re
     Ok(())
 }
 
-/// Whether all have arrived whole. The caller finds out otherwise which blocks are unreadable.
+/// Returns whether every read has filled its buffer. The caller finds out otherwise which blocks are unreadable.
 pub(crate) fn read_all<F: DiskFile>(reads: &mut [BlockRead<'_, F>]) -> bool {
     crate::owner_thread::check_blocking_read();
     let (mut requests, mut lengths) = (Vec::new(), Vec::new());

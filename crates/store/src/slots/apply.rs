@@ -131,7 +131,7 @@ impl<D: Disk> Apply<'_, D> {
         Ok(())
     }
 
-    /// After a chunk has found no space. A failed batch may have held the blocks of earlier chunks, unless the disk was known to be full.
+    /// Whether the checkpoint may continue after a chunk has found no space. A failed batch may have held the blocks of earlier chunks, unless the disk was known to be full.
     fn may_go_on(&self, txn: &Transaction<'_, D>) -> bool {
         let has_lost_others = txn.written.batch.has_failed && !self.is_disk_full;
         (!has_lost_others || planted(Mutant::CommitLostBatch)) && !planted(Mutant::DeletionWaitsForSpace)

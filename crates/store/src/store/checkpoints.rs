@@ -38,10 +38,10 @@ impl<D: Disk> Store<D> {
         self.begin_checkpoint_beside(Streams::Apply)
     }
 
-    /// As [`Self::begin_checkpoint`].
+    /// Begins a checkpoint that may leave the chunks of running streams to a later one. `None`: nothing to apply or to free, or one is running.
     ///
     /// # Errors
-    /// As there.
+    /// When the disk has failed.
     pub fn begin_checkpoint_beside(&mut self, streams: Streams) -> Result<Option<CheckpointJob<D>>> {
         self.check()?;
         if self.checkpoints.is_busy() {
@@ -110,7 +110,7 @@ impl<D: Disk> Store<D> {
         Ok(CheckpointJob { deferred: self.journal.backlog.due(), sync, plan, writer, repairs, archive })
     }
 
-    /// Those with an entry that the next checkpoint applies.
+    /// The incoming slots that hold blocks of an entry which the next checkpoint applies.
     fn incoming_applied(&self, extent: &Extent) -> BTreeSet<Tag> {
         let applied = self
             .groups

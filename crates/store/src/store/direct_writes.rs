@@ -134,7 +134,7 @@ impl<D: Disk> Store<D> {
             return None;
         };
         let route = match (route, file.file().direct_descriptor()) {
-            (IoRoute::PageCache, Some(_)) if place.size.bytes() < FOLIO_BYTES => {
+            (IoRoute::PageCache, Some(_)) if place.size.bytes() < FOLIO_BYTES && !planted(Mutant::BufferSmallSlot) => {
                 data.give_back(place);
                 return None;
             }

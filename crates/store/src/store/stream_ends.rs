@@ -10,14 +10,14 @@ use crate::segment::Tag;
 use crate::store::Store;
 use std::collections::BTreeSet;
 
-/// Of one group. They stay in the index of the journal, whose size is bounded.
+/// A checkpoint spares at most so many entries of one group, because they stay in the journal's bounded index.
 const MOST_SPARED_ENTRIES: usize = 256;
 
-/// What a checkpoint does with the committed entries of chunks that are still being filled.
+/// Whether a checkpoint applies the committed entries of an incoming slot that a stream is still filling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Streams {
     Apply,
-    /// For a checkpoint that another one follows soon.
+    /// The checkpoint leaves those entries in the log, so another checkpoint has to follow soon.
     Spare,
 }
 

@@ -6,7 +6,7 @@ use crate::disk::OpenMode;
 use crate::fault::{PowerLoss, SimDisk};
 use crate::region::Region;
 use crate::region::block_io::{self, BlockRead, BlockWrite};
-use crate::{DeviceSpeed, Disk, DiskFile, ReadOutcome, RealDisk, Store, StoreConfig};
+use crate::{DeviceSpeed, Disk, DiskFile, Mutant, ReadOutcome, RealDisk, Store, StoreConfig};
 use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -111,6 +111,12 @@ fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
 
 #[test]
 fn a_slow_disk_takes_large_writes_through_the_page_cache_and_those_of_small_chunks_through_the_journal() {
+    if directory_with_direct_io().is_some() {
+        super::slots::catches(&[Mutant::BufferSmallSlot], slow_disk_buffers_only_large_slots);
+    }
+}
+
+fn slow_disk_buffers_only_large_slots() {
     for (chunk_bytes, routes) in [(2 << 20, &[false][..]), (1 << 20, &[])] {
         let Some((directory, disk)) = directory_with_direct_io() else { return };
         let config = StoreConfig { device_speed: DeviceSpeed::Slow, ..StoreConfig::small() };

@@ -1,8 +1,7 @@
 //! The threads that wait for one local disk: for the cold reads that its ring does not take, and for the last close of a deleted file.
 //!
 //! A thread starts all queued reads before it waits for the first, so a few threads keep a deep queue at the device. A direct read takes a
-//! thread by itself. Guarantees: the session's
-//! thread never waits here; threads and queue are bounded, also while the disk hangs.
+//! thread by itself. Guarantees: the session's thread never waits here; threads and queue are bounded, also while the disk hangs.
 
 use super::slot_file::SlotFile;
 use crate::core::{Event, LocalRead};

@@ -70,7 +70,7 @@ struct Syncing<P> {
     running: bool,
     /// Somebody waits for what was appended since the running sync began.
     wanted: bool,
-    /// A replica has asked for the next sync, which is then more than the periodic one.
+    /// A replica has requested the next sync for a client. The periodic sync does not set this.
     is_requested: bool,
     began: BootTime,
     /// Groups with something not covered by the running sync.

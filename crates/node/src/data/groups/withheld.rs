@@ -1,4 +1,4 @@
-//! What machines have said and nobody may hear yet, because entries of their group are not written (design 6.2).
+//! The messages and replies that a node holds back until their replica's entries have left the backlog (design 6.2).
 //!
 //! Guarantees: what one replica says leaves in order; replicas do not wait for each other. Must not know: who writes, and how
 //! anything leaves.

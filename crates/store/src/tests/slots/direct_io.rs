@@ -50,6 +50,19 @@ fn a_batch_that_finds_no_space_commits_none_of_its_chunks() {
 }
 
 #[test]
+fn a_slot_that_a_running_checkpoint_adopts_takes_no_further_write() {
+    catches(&[Mutant::KeepAppliedSlotOpen], || {
+        let mut rig = Rig::with_slots(0);
+        rig.write(0, 0..4);
+        assert_eq!(rig.store.incoming().slots.len(), 1);
+        let job = rig.store.begin_checkpoint().unwrap().unwrap();
+        rig.write(0, 4..8);
+        rig.store.finish_checkpoint(job.run()).unwrap();
+        rig.assert_whole();
+    });
+}
+
+#[test]
 fn checkpoints_within_the_chunks_of_two_streams_copy_nothing() {
     const CHUNKS: u32 = 12;
     let data_in_journal = |streams| {
