@@ -107,6 +107,10 @@ impl<F: DiskFile> Backlog<F> {
         Due { shared: Arc::clone(&self.0), to: queue.done + queue.writes.len() as u64, gaps: queue.gaps }
     }
 
+    pub(crate) fn has_slot_writes(&self) -> bool {
+        lock(&self.0.queue).writes.iter().any(|write| write.entry.is_some())
+    }
+
     pub(crate) fn take_longest_batch(&self) -> Duration {
         std::mem::take(&mut lock(&self.0.queue).longest_batch)
     }

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use weft_types::io_route::IoRoute;
-use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
+use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, ChunkSize, Effect, Entry, PgId};
 
 const MAX_SLOTS: usize = 256;
 /// Full slots that were written directly do not count, because they add nothing to the time of a sync.
@@ -30,19 +30,28 @@ const PAUSE_FACTOR: u64 = 32;
 /// All writes of a disk wait behind a batch of direct ones. After a batch that took longer, the page cache takes the next `BUFFERED_BYTES`.
 const SLOW_BATCH: Duration = Duration::from_millis(100);
 const BUFFERED_BYTES: u64 = 1 << 30;
+/// A write of 1 MiB is direct even while no other one is in flight.
+const LONE_DIRECT_BLOCKS: u16 = 256;
 /// The largest folio of the page cache. One that spans a buffered and a direct slot can make the file's next sync fail (decision 0076).
 const FOLIO_BYTES: u32 = 2 << 20;
 
 impl<D: Disk> Store<D> {
-    /// For a new incoming slot. A slow device limits a stream before the page cache does, and acknowledgements must not wait for its seeks.
-    fn incoming_route(&mut self) -> IoRoute {
+    /// The route of the incoming slot that a write of this range begins. `None`: the journal has to take the write.
+    fn incoming_route(&mut self, file: &D::File, size: ChunkSize, range: BlockRange) -> Option<IoRoute> {
         if self.journal.backlog.take_longest_batch() > SLOW_BATCH && self.config.device_speed == DeviceSpeed::Measured {
             self.incoming.pace.buffered_bytes = BUFFERED_BYTES;
         }
-        if self.incoming.pace.buffered_bytes > 0 || self.has_slow_seeks() {
-            IoRoute::PageCache
-        } else {
-            IoRoute::Direct
+        // A slow device limits a stream before the page cache does, and acknowledgements must not wait for its seeks.
+        let is_slow = self.incoming.pace.buffered_bytes > 0 || self.has_slow_seeks();
+        // A program such as `cp` waits for each write, and the page cache takes a short one sooner than any device.
+        let is_lone = range.count < LONE_DIRECT_BLOCKS && !self.journal.backlog.has_slot_writes();
+        let fits_folios = size.bytes() >= FOLIO_BYTES || planted(Mutant::BufferSmallSlot);
+        match (file.direct_descriptor(), file.descriptor()) {
+            (None, Some(_)) => Some(IoRoute::PageCache),
+            // A simulated disk has neither descriptors nor folios.
+            (None, None) if is_slow => Some(IoRoute::PageCache),
+            _ if (is_slow || is_lone) && fits_folios => Some(IoRoute::PageCache),
+            _ => (!is_slow).then_some(IoRoute::Direct),
         }
     }
 
@@ -117,13 +126,12 @@ impl<D: Disk> Store<D> {
         if !(is_first || begins_stream) || incoming.slots.len() >= MAX_SLOTS || unsynced.count() >= MAX_UNSYNCED_SLOTS {
             return None;
         }
-        let tag = self.take_slot(pg)?;
+        let tag = self.take_slot(pg, range)?;
         self.incoming.open.insert((pg, chunk), tag);
         Some(tag)
     }
 
-    fn take_slot(&mut self, pg: PgId) -> Option<Tag> {
-        let route = self.incoming_route();
+    fn take_slot(&mut self, pg: PgId, range: BlockRange) -> Option<Tag> {
         let data = &self.slots().files.data;
         let place = data.take(pg.volume, self.group(pg).ok()?.chunk_size)?;
         let open =
@@ -133,14 +141,9 @@ impl<D: Disk> Store<D> {
             data.want_spares();
             return None;
         };
-        let route = match (route, file.file().direct_descriptor()) {
-            (IoRoute::PageCache, Some(_)) if place.size.bytes() < FOLIO_BYTES && !planted(Mutant::BufferSmallSlot) => {
-                data.give_back(place);
-                return None;
-            }
-            // A simulated disk has no descriptors, and models direct writes all the same.
-            (_, None) if file.file().descriptor().is_some() => IoRoute::PageCache,
-            _ => route,
+        let Some(route) = self.incoming_route(file.file(), place.size, range) else {
+            self.slots().files.data.give_back(place);
+            return None;
         };
         Some(self.incoming.hold(place, (&file, route), Some(BTreeSet::new()), self.journal.head()))
     }

@@ -1,17 +1,17 @@
 //! Direct reads and writes of slots (design 6.10): on a real file system, and their order on the simulated one.
 
 use super::any_disk::AnyDisk;
-use super::model::{BLOCKS, VOLUME, block_bytes, chunk, expected, identity, pg, place_of, small_chunks, write};
+use super::model::{BLOCKS, VOLUME, block_bytes, chunk, expected, identity, pg, place_of, write};
 use crate::disk::OpenMode;
 use crate::fault::{PowerLoss, SimDisk};
 use crate::region::Region;
 use crate::region::block_io::{self, BlockRead, BlockWrite};
-use crate::{DeviceSpeed, Disk, DiskFile, Mutant, ReadOutcome, RealDisk, Store, StoreConfig};
+use crate::{DeviceSpeed, Disk, DiskFile, Geometry, Mutant, ReadOutcome, RealDisk, Store, StoreConfig};
 use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use weft_types::io_route::IoRoute;
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize, LogPosition, aligned};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize, aligned};
 
 /// `None` where the file system has no direct I/O.
 fn directory_with_direct_io() -> Option<(tempfile::TempDir, AnyDisk)> {
@@ -80,12 +80,7 @@ fn more_writes_than_a_context_holds_arrive_from_any_buffer_and_one_that_fails_sp
 #[test]
 fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
     let Some((directory, disk)) = directory_with_direct_io() else { return };
-    let config = StoreConfig { direct_blocks: 4, ..StoreConfig::small() };
-    Store::format(&disk, identity(), &config).unwrap();
-    let mut store = Store::open(disk, expected(), config).unwrap().0;
-    store.register_volume(VOLUME, small_chunks()).unwrap();
-    store.create_pg(pg(0)).unwrap();
-    store.checkpoint_now().unwrap();
+    let mut store = store_on(disk, StoreConfig { direct_blocks: 4, ..StoreConfig::small() }, 64 << 10);
     // An adopted slot, a block from the journal, and a slot that is copied.
     for (first, count) in [(0, BLOCKS / 2), (BLOCKS - 1, 1), (BLOCKS / 2, 2), (0, 4)] {
         let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, 0), first, count, 100);
@@ -109,6 +104,27 @@ fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
     assert_eq!(cached_pages(&path), cached, "the scrub has evicted what guests read");
 }
 
+/// A store with one group, whose data files exist.
+fn store_on(disk: AnyDisk, config: StoreConfig, chunk_bytes: u32) -> Store<AnyDisk> {
+    Store::format(&disk, identity(), &config).unwrap();
+    let mut store = Store::open(disk, expected(), config).unwrap().0;
+    store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();
+    store.create_pg(pg(0)).unwrap();
+    store.checkpoint_now().unwrap();
+    store
+}
+
+fn begin_chunk(store: &mut Store<AnyDisk>, index: u32, blocks: u16) {
+    let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), 0, blocks, 100);
+    store.append(pg(0), &[&entry]).unwrap();
+    store.set_committed(pg(0), entry.header.position).unwrap();
+}
+
+fn routes(store: &Store<AnyDisk>) -> Vec<IoRoute> {
+    let route = |is_direct| if is_direct { IoRoute::Direct } else { IoRoute::PageCache };
+    store.incoming().slots.values().map(|held| route(held.segment.file.is_direct())).collect()
+}
+
 #[test]
 fn a_slow_disk_takes_large_writes_through_the_page_cache_and_those_of_small_chunks_through_the_journal() {
     if directory_with_direct_io().is_some() {
@@ -117,21 +133,47 @@ fn a_slow_disk_takes_large_writes_through_the_page_cache_and_those_of_small_chun
 }
 
 fn slow_disk_buffers_only_large_slots() {
-    for (chunk_bytes, routes) in [(2 << 20, &[false][..]), (1 << 20, &[])] {
+    for (chunk_bytes, wanted) in [(2 << 20, &[IoRoute::PageCache][..]), (1 << 20, &[])] {
         let Some((directory, disk)) = directory_with_direct_io() else { return };
-        let config = StoreConfig { device_speed: DeviceSpeed::Slow, ..StoreConfig::small() };
-        Store::format(&disk, identity(), &config).unwrap();
-        let mut store = Store::open(disk, expected(), config).unwrap().0;
-        store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();
-        store.create_pg(pg(0)).unwrap();
-        store.checkpoint_now().unwrap();
-        store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)]).unwrap();
+        let mut store =
+            store_on(disk, StoreConfig { device_speed: DeviceSpeed::Slow, ..StoreConfig::small() }, chunk_bytes);
+        begin_chunk(&mut store, 0, 8);
+        assert_eq!(routes(&store), wanted);
         let slots = store.incoming().slots.values();
-        assert_eq!(slots.clone().map(|held| held.segment.file.is_direct()).collect::<Vec<_>>(), routes);
         let paths: Vec<_> = slots.map(|held| directory.path().join(held.place.file.path())).collect();
         assert!(paths.iter().all(|path| cached_pages(path) > 0));
         store.sync_now().unwrap();
         assert!(paths.iter().all(|path| cached_pages(path) == 0));
+    }
+}
+
+#[test]
+fn a_lone_short_write_begins_a_buffered_slot_and_a_queued_or_long_one_a_direct_slot() {
+    let Some((_directory, disk)) = directory_with_direct_io() else { return };
+    let geometry = Geometry { data_file_bytes: 64 << 20, ..StoreConfig::small().geometry };
+    let config = StoreConfig { segment_bytes: 2 << 20, backlog_bytes: 1 << 20, geometry, ..StoreConfig::small() };
+    let mut store = store_on(disk, config, 2 << 20);
+    store.defer_writes(true).unwrap();
+    begin_chunk(&mut store, 0, 32);
+    begin_chunk(&mut store, 1, 32);
+    store.begin_write().unwrap().run();
+    begin_chunk(&mut store, 2, 256);
+    assert_eq!(routes(&store), [IoRoute::PageCache, IoRoute::Direct, IoRoute::Direct]);
+}
+
+#[test]
+fn a_file_system_without_direct_io_takes_streams_and_checkpoints_through_the_page_cache() {
+    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let disk = AnyDisk::new(RealDisk::new(directory.path()).unwrap());
+    let mut store = store_on(disk, StoreConfig { direct_blocks: 4, ..StoreConfig::small() }, 64 << 10);
+    begin_chunk(&mut store, 0, 8);
+    begin_chunk(&mut store, 1, 1);
+    assert_eq!(routes(&store), [IoRoute::PageCache], "tmpfs states no alignment for direct I/O");
+    store.checkpoint_now().unwrap();
+    for index in [0, 1] {
+        let job = store.prepare_read(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), 1)).unwrap();
+        let outcome = job.by_route(IoRoute::Direct).run().unwrap();
+        assert!(matches!(outcome, ReadOutcome::Done { bytes, bad } if bytes == block_bytes(100) && bad.is_empty()));
     }
 }
 

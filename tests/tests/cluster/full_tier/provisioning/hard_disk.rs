@@ -44,7 +44,7 @@ impl Drop for HardDisk {
 }
 
 /// Runs `write` on a thin image of 64 GiB, with a hard disk in one node.
-fn stays_in_sync(write: impl FnOnce(&File)) {
+fn stays_in_sync(write: impl FnOnce(&Cluster, &File)) {
     // Dropped after the cluster.
     let mut devices = Vec::new();
     let cluster = Cluster::start();
@@ -56,7 +56,7 @@ fn stays_in_sync(write: impl FnOnce(&File)) {
     weft.ok(&format!("disk replace {old} --with {}/weft --yes", place.display()));
     let (evictions, image) = (weft.events("replica_out_of_sync"), File::create(cluster.mount().join("image")).unwrap());
     image.set_len(64 << 30).unwrap();
-    write(&image);
+    write(&cluster, &image);
     image.sync_all().unwrap();
     assert_eq!(weft.events("replica_out_of_sync"), evictions);
     cluster.assert_replicas_identical();
@@ -64,7 +64,7 @@ fn stays_in_sync(write: impl FnOnce(&File)) {
 
 #[test]
 fn a_hard_disk_stays_in_sync_under_more_scattered_writes_than_its_journal_holds() {
-    stays_in_sync(|image| {
+    stays_in_sync(|_, image| {
         for offset in (0..9000).map(|chunk| chunk << 22) {
             image.write_all_at(&pattern(1, offset, 8192), offset).unwrap();
         }
@@ -74,7 +74,9 @@ fn a_hard_disk_stays_in_sync_under_more_scattered_writes_than_its_journal_holds(
 #[test]
 fn a_hard_disk_stays_in_sync_under_deep_queues_of_streams_and_of_scattered_large_writes() {
     const WRITERS: u64 = 32;
-    stays_in_sync(|image| {
+    stays_in_sync(|cluster, image| {
+        // After 20 s of this load the leader rightly finds a lone hard disk slow beside flash (design 13.1). The test is of the primaries' patience.
+        let _ = cluster.ok(&["cluster", "quarantine", "off"]);
         let bytes = pattern(1, 0, 1 << 20);
         let write = |writer: u64| {
             let start = writer << 31;
