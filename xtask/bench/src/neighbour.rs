@@ -13,6 +13,8 @@ pub const NAME: &str = "neighbour";
 pub const SIZE: &str = "128M";
 const SECONDS: u32 = 4;
 const QUIET: Job = Job::new("quiet", "randrw", "4k", 1);
+/// A fill bypasses the page cache, and reads of this size load it.
+const WARM: Job = Job::new("warm", "read", "64k", 8);
 static GREEDY: [Job; 2] = [Job::new("w4k-qd128", "randwrite", "4k", 128), Job::new("w1m-qd32", "randwrite", "1M", 32)];
 
 /// One quiet and one greedy guest on one system.
@@ -81,6 +83,7 @@ impl<'a> Images<'a> {
         let alone = |job, image| {
             jobs.on(job, image, &options).inspect(|row| row.print(self.system)).map(|row| Rate::of(job, &row))
         };
+        jobs.on(&WARM, &self.quiet, &[])?;
         let quiet_alone = alone(&QUIET, &self.quiet)?;
         let mut all = Vec::new();
         for job in &GREEDY {
