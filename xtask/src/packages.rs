@@ -78,6 +78,7 @@ const FOR_SECOND_TIER: &[Tool] = &[
 const FOR_FULL_TIER: &[Tool] = &[
     tool("sqlite3", "sqlite3"),
     tool("rsync", "rsync"),
+    tool("fincore", "util-linux-extra"),
     tool("chromium", "chromium"),
     tool("promtool", "prometheus").needed_by("prometheus"),
     tool("iscsiadm", "open-iscsi"),

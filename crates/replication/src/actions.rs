@@ -10,6 +10,7 @@ use std::sync::Arc;
 use weft_proto::control::ChangeSetRequest;
 use weft_proto::data::{ChunkList, Standing, Survey};
 use weft_proto::replication::{Envelope, SessionRecords};
+use weft_types::io_route::Reuse;
 use weft_types::{
     BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, DiskId, Entry, Epoch, Lineage, LogPosition,
     LossGeneration, ObjectId,
@@ -44,6 +45,7 @@ pub enum Action {
         chunk: ChunkId,
         range: BlockRange,
         lineage: Lineage,
+        reuse: Reuse,
     },
     /// `Event::BlocksRead` follows, whose bytes are the chunk's block table.
     ReadTable {

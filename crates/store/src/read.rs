@@ -174,10 +174,8 @@ impl<D: Disk> ReadJob<D> {
             return Ok(None);
         }
         let (Fetch::Planned(route) | Fetch::Now(route)) = fetch;
-        let mut bytes = match route {
-            IoRoute::Direct => aligned::zeroed(self.range.byte_len()),
-            IoRoute::PageCache => BytesMut::zeroed(self.range.byte_len()),
-        };
+        let zeroed = if route == IoRoute::Direct { aligned::zeroed } else { BytesMut::zeroed };
+        let mut bytes = zeroed(self.range.byte_len());
         let (clear, bad, unread, hidden) = Default::default();
         let mut lacks = Lacks { fetch, clear, bad, unreadable: false, unread, hidden, planned_bytes: bytes.len() };
         let mut step = self.read_layer(&[self.range], &mut bytes, waiting, &mut lacks)?;
@@ -193,7 +191,11 @@ impl<D: Disk> ReadJob<D> {
                 lacks.hidden.push(end - (shown.byte_len() - *reach_bytes as usize)..end);
             }
         }
-        bytes.resize(lacks.planned_bytes, 0);
+        if lacks.planned_bytes > bytes.len() {
+            // A short read fetches pages of hashes behind its blocks, and growing the buffer in place would lose its alignment.
+            let blocks = std::mem::replace(&mut bytes, zeroed(lacks.planned_bytes));
+            bytes[..blocks.len()].copy_from_slice(&blocks);
+        }
         Ok(matches!(step, Step::Continue).then(|| PlannedRead {
             volume: self.pg.volume,
             route,

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use weft_proto::replication::{ListScope, Listing, Message, RemovedChunks};
+use weft_types::io_route::Reuse;
 use weft_types::limits::{MAX_APPEND_ENTRIES, MAX_FRAME_PAYLOAD_BYTES};
 use weft_types::{BlockRange, ChunkId, ChunkIndex, DiskId, Epoch, Incarnation, Lineage, LogPosition, checksum};
 
@@ -36,7 +37,7 @@ impl BlockReads {
         let ticket = cx.read_ticket();
         let (chunk, range) = (asked.chunk, asked.range);
         self.reads.insert(ticket, asked);
-        cx.act(Action::ReadBlocks { ticket, chunk, range, lineage: Lineage::NONE });
+        cx.act(Action::ReadBlocks { ticket, chunk, range, lineage: Lineage::NONE, reuse: Reuse::Possible });
     }
 
     pub fn on_read(&mut self, cx: &mut Context<'_>, ticket: ReadTicket, outcome: &ReadOutcome) {

@@ -18,6 +18,7 @@ use crate::withdrawal::beyond_repair;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::data::{Contents, ListRequest, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
+use weft_types::io_route::Reuse;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, DataError, Lineage, LogPosition, ObjectId,
@@ -164,7 +165,9 @@ impl Reads {
         let action = |ticket| match (&read.kind, read.scope) {
             (ReadKind::Presence(_), Scope::Blocks(chunk, _)) => Action::ReadPresence { ticket, chunk },
             (ReadKind::Table(_), Scope::Blocks(chunk, _)) => Action::ReadTable { ticket, chunk, lineage },
-            (_, Scope::Blocks(chunk, range)) => Action::ReadBlocks { ticket, chunk, range, lineage },
+            (_, Scope::Blocks(chunk, range)) => {
+                Action::ReadBlocks { ticket, chunk, range, lineage, reuse: Reuse::Possible }
+            }
             (_, Scope::Object(object)) => Action::ReadObject { ticket, object, lineage },
         };
         needs.store_reads.read(cx, needs.log, ReadPurpose::Client(id), action);

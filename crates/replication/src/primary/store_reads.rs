@@ -10,6 +10,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::events::ReadTicket;
 use std::collections::BTreeMap;
+use weft_types::io_route::Reuse;
 use weft_types::{BlockRange, ChunkId, Lineage};
 
 /// What a read of the store was for.
@@ -44,7 +45,17 @@ impl StoreReads {
         chunk: ChunkId,
         range: BlockRange,
     ) {
-        self.read(cx, log, purpose, |ticket| Action::ReadBlocks { ticket, chunk, range, lineage: Lineage::NONE });
+        let reuse = match purpose {
+            ReadPurpose::Copy(_) | ReadPurpose::Fold(_) | ReadPurpose::Rewrite(_) => Reuse::Never,
+            ReadPurpose::Merge { .. } | ReadPurpose::Client(_) | ReadPurpose::Repair(_) => Reuse::Possible,
+        };
+        self.read(cx, log, purpose, |ticket| Action::ReadBlocks {
+            ticket,
+            chunk,
+            range,
+            lineage: Lineage::NONE,
+            reuse,
+        });
     }
 
     pub fn read(

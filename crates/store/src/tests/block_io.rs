@@ -98,6 +98,16 @@ fn streams_checkpoints_and_scrubs_leave_the_page_cache_as_it_was() {
     assert!(streamed[..BLOCK_SIZE] == block_bytes(100) && streamed == bytes_of(job().run_from_device()));
     assert_eq!(cached_pages(&path), 0);
 
+    // After an opening, a short read fetches its page of hashes into the same buffer.
+    let config = StoreConfig { checked_chunks: 0, ..StoreConfig::small() };
+    drop(store);
+    let store = Store::open(AnyDisk::new(RealDisk::new(directory.path()).unwrap()), expected(), config).unwrap().0;
+    let job = || store.prepare_read(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), BLOCKS)).unwrap();
+    let planned = job().by_route(IoRoute::Direct).plan().unwrap();
+    assert!(planned.bytes.len() > streamed.len() && aligned::is_aligned(&planned.bytes));
+    assert!(streamed == bytes_of(Ok(planned.read_direct().unwrap())));
+    assert_eq!(cached_pages(&path), 0);
+
     assert!(streamed == bytes_of(job().run()));
     let cached = cached_pages(&path);
     assert!(cached > 0 && streamed == bytes_of(job().run_from_device()));

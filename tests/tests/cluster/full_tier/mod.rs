@@ -60,6 +60,7 @@ mod network_faults;
 mod out_of_descriptors;
 mod package_at_boot;
 mod package_on_debian_13;
+mod page_cache;
 mod pasted_arguments;
 mod pjdfstest;
 mod posix_basics;

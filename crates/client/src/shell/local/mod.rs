@@ -211,7 +211,7 @@ impl LocalReplicas {
             // A read through layers has many short runs, which a thread would read one after the other. The first read of a chunk comes here
             // for its file, also when it is cached.
             [(run, chunk)] if !files[0].is_cached(run) => {
-                disk.recent_misses.borrow_mut().route(read.pg.volume, chunk, run)
+                disk.recent_misses.borrow_mut().route(read.pg.volume, chunk, run, files[0].blocks())
             }
             _ => IoRoute::PageCache,
         };

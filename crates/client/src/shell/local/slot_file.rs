@@ -45,6 +45,10 @@ impl SlotFile {
         self.start_bytes + run.byte_range().start
     }
 
+    pub const fn blocks(&self) -> u16 {
+        (self.length_bytes / BLOCK_SIZE) as u16
+    }
+
     pub fn is_cached(&self, run: BlockRange) -> bool {
         let (bytes, mut pages) = (run.byte_range(), [0u8; MOST_BLOCKS]);
         let Some(pages) = pages.get_mut(..run.count.into()).filter(|_| bytes.end <= self.length_bytes as u64) else {

@@ -24,10 +24,10 @@ use std::time::Duration;
 use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
 use weft_store::{CheckpointsFree, JournalMark, Repaired, Store, StoreError, SyncOutcome};
-use weft_types::io_route::{IoRoute, RecentReads};
+use weft_types::io_route::{IoRoute, RecentReads, Reuse};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
-use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Entry, Incarnation, PgId};
+use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, DiskId, Entry, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -242,11 +242,18 @@ impl<H: Host> LocalDisk<H> {
     }
 
     /// A hard disk keeps the page cache for all reads, because read-ahead saves it seeks between streams.
-    pub(crate) fn route_of(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> IoRoute {
-        match self.recent_reads.route(pg.volume, chunk, range) {
-            IoRoute::Direct if !self.seeks_slowly() => IoRoute::Direct,
-            _ => IoRoute::PageCache,
-        }
+    pub(crate) fn route_of(
+        &mut self,
+        (pg, size): (PgId, ChunkSize),
+        chunk: ChunkId,
+        range: BlockRange,
+        reuse: Reuse,
+    ) -> IoRoute {
+        let route = match reuse {
+            Reuse::Never => IoRoute::Direct,
+            Reuse::Possible => self.recent_reads.route(pg.volume, chunk, range, size.blocks()),
+        };
+        if route == IoRoute::Direct && self.seeks_slowly() { IoRoute::PageCache } else { route }
     }
 
     /// The leader has found it sick, and it still does not answer. Waiting for it would hold up the other disks.

@@ -113,9 +113,11 @@ impl<H: Host> Machines<'_, H> {
                     disk.want_sync(key.pg);
                 }
             }
-            Action::ReadBlocks { ticket, chunk, range, lineage } => {
-                let route =
-                    self.disks.get_mut(key.disk).map_or(IoRoute::PageCache, |disk| disk.route_of(key.pg, chunk, range));
+            Action::ReadBlocks { ticket, chunk, range, lineage, reuse } => {
+                let route = match (self.disks.get_mut(key.disk), self.groups.groups.get(&key)) {
+                    (Some(disk), Some(group)) => disk.route_of((key.pg, group.chunk_size), chunk, range, reuse),
+                    _ => IoRoute::PageCache,
+                };
                 let read = BlockRead { key, reader: Reader::Machine(ticket), chunk, range, lineage, route };
                 if let Some(outcome) = self.disks.read(read, self.counters) {
                     self.groups.news.push_back((key, Event::BlocksRead { ticket, outcome }));

@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use weft_proto::data::{DiscardRequest, TruncateRequest, WriteRequest};
 use weft_types::error::NotServing;
+use weft_types::io_route::Reuse;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkIndex, ChunkSize, DataError, Effect, Lineage,
     TruncateGeneration, checksum,
@@ -95,7 +96,7 @@ impl Merges {
         let found = self.merges.get(&merge).and_then(|m| Some((m.edge(edge)?, m.request.lineage().clone())));
         let Some((block, lineage)) = found else { return };
         let (chunk, range) = (block.chunk, BlockRange::new(block.block, 1));
-        let action = |ticket| Action::ReadBlocks { ticket, chunk, range, lineage };
+        let action = |ticket| Action::ReadBlocks { ticket, chunk, range, lineage, reuse: Reuse::Possible };
         needs.store_reads.read(cx, needs.log, ReadPurpose::Merge { merge, edge }, action);
     }
 
