@@ -27,7 +27,8 @@ fn the_rebuild_of_a_sparse_image_caches_none_of_its_blocks_and_small_reads_do() 
     let cluster = Cluster::start();
     let image = File::create_new(cluster.mount().join("image")).unwrap();
     let offsets = (0..CHUNKS).map(|chunk| chunk << 22);
-    offsets.clone().for_each(|offset| image.write_all_at(&pattern(1, offset, 8192), offset).unwrap());
+    // These go to incoming slots. Smaller ones would stay in the log, from which a rebuild would take them.
+    offsets.clone().for_each(|offset| image.write_all_at(&pattern(1, offset, 64 << 10), offset).unwrap());
     image.sync_all().unwrap();
     let is_applied = |node| chunks_of_node(&cluster, node).len() as u64 == CHUNKS;
     wait_until("the checkpoints", HEAL_PATIENCE, || (1..=3).all(is_applied));
