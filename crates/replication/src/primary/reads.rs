@@ -15,7 +15,7 @@ use crate::request::refuse;
 use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
 use crate::withdrawal::beyond_repair;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use weft_proto::data::{Contents, ListRequest, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
 use weft_types::io_route::Reuse;
@@ -45,9 +45,8 @@ struct ClientRead {
     /// No entry of these layers is waited for: none changes what is read (design 8.4).
     lineage: Lineage,
     scope: Scope,
-    attempts: u8,
-    /// Attempts count from the last block that joined these. They come in no order, because each layer reports its own.
-    bad_blocks: BTreeSet<(ObjectId, BlockIndex)>,
+    /// How often the read has found each block bad. A repaired block that goes bad again says nothing about the other blocks.
+    attempts: BTreeMap<(ObjectId, BlockIndex), u8>,
     since: BootTime,
     stage: Stage,
 }
@@ -119,8 +118,7 @@ impl Reads {
             kind,
             lineage: lineage.clone(),
             scope,
-            attempts: 0,
-            bad_blocks: BTreeSet::new(),
+            attempts: BTreeMap::new(),
             since: cx.clock.now,
             stage: Stage::Reading,
         };
@@ -198,12 +196,11 @@ impl Reads {
                 self.have_answer(cx, needs, id, Reply::Read(bytes));
             }
             ReadOutcome::Done { bad, .. } => {
-                if read.bad_blocks.insert((bad[0].object, bad[0].block)) && !planted(Mutant::FewRepairsARead) {
-                    read.attempts = 0;
-                }
-                read.attempts += 1;
+                let counted = if planted(Mutant::FewRepairsARead) { BlockIndex(0) } else { bad[0].block };
+                let attempts = read.attempts.entry((bad[0].object, counted)).or_default();
+                *attempts += 1;
                 let chunk = ChunkId { object: bad[0].object, ..request.chunk };
-                if read.attempts < MAX_READ_ATTEMPTS {
+                if *attempts < MAX_READ_ATTEMPTS {
                     return Some((chunk, bad[0]));
                 }
                 let error = beyond_repair(cx);

@@ -105,6 +105,29 @@ fn a_read_gets_all_its_bad_blocks_repaired() {
     );
 }
 
+#[test]
+fn a_read_outlasts_a_disk_that_damages_its_repaired_blocks_again() {
+    const BLOCKS: u16 = 5;
+    let mut world = serving(3, 3, None);
+    for block in 0..BLOCKS {
+        put(&mut world, 1 + u64::from(block), (0, u32::from(block) * BLOCK_SIZE as u32), 5).unwrap();
+    }
+    world.run_ms(10);
+    let damage = |world: &mut World| {
+        world.nodes.get_mut(&A).unwrap().store.bad.extend((0..BLOCKS).map(|block| (chunk(0), block)));
+    };
+    damage(&mut world);
+    // The test has to come between the last repair and the next read of the store.
+    world.read_us = 10_000;
+    let ClientRequest::Read(one) = read_of(T, (0, 0)) else { unreachable!() };
+    let all = ReadRequest { length_bytes: u32::from(BLOCKS) * BLOCK_SIZE as u32, ..one };
+    let read = world.request(ClientRequest::Read(all));
+    assert!(world.run_until(5000, |world| world.nodes[&A].store.bad.len() == 1));
+    damage(&mut world);
+    let Some(Ok(Reply::Read(bytes))) = answer(&mut world, read, 5000) else { panic!("the read has failed") };
+    assert_eq!(bytes.chunks(BLOCK_SIZE).map(|block| block[0]).collect::<Vec<_>>(), [5; BLOCKS as usize]);
+}
+
 /// A disk that loses a write in silence has an old block, and an old hash that says it is good.
 #[test]
 fn a_block_is_repaired_with_nothing_but_what_its_own_hash_names() {
