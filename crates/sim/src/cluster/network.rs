@@ -152,12 +152,23 @@ fn send_after_cut(
 
 /// Sends one message outside of the replication links. It may be lost or delayed.
 pub fn send(world: &mut World, from: End, to: End, label: &'static str, act: impl FnOnce(&mut World) + 'static) {
+    send_or(world, (from, to), label, act, |_| {});
+}
+
+/// As [`send`]. `if_lost` runs at once if the message is lost without its sender noticing.
+pub fn send_or(
+    world: &mut World,
+    (from, to): (End, End),
+    label: &'static str,
+    act: impl FnOnce(&mut World) + 'static,
+    if_lost: impl FnOnce(&mut World),
+) {
     if from != to && outlasts_cuts(world) && world.cluster.network.is_blocked(from, to) {
         return send_after_cut(world, (from, to), label, world.now(), Box::new(act));
     }
     if from != to && (world.cluster.network.is_blocked(from, to) || world.random.chance(world.mix.loss_percent)) {
         world.report.count("messages lost");
-        return;
+        return if_lost(world);
     }
     let latency = if from == to { 1 } else { latency(world) + retransmissions(world, from, to) };
     world.after(latency, label, act);

@@ -31,6 +31,8 @@ pub struct Sessions {
     wanted: BTreeSet<SessionId>,
     /// Sessions that a fault evicted.
     evicted: BTreeSet<SessionId>,
+    /// A lost message is a fault that lasts until its attempt's deadline, which for a truncation is as long as a recall's.
+    losses_noticed_at: BTreeMap<SessionId, u64>,
     /// Unanswered recalls, by session and number, as of `sampled_at`.
     debts: BTreeMap<(SessionId, u64), OwedSince>,
     sampled_at: u64,
@@ -47,6 +49,12 @@ impl Sessions {
 
     pub fn record_evicted(&mut self, session: SessionId) {
         self.evicted.insert(session);
+    }
+
+    /// The network has dropped a request of the session, or its answer. The client asks again only at `noticed_at`.
+    pub fn record_lost_message(&mut self, session: SessionId, noticed_at: u64) {
+        let latest = self.losses_noticed_at.entry(session).or_default();
+        *latest = noticed_at.max(*latest);
     }
 
     /// A session is evicted only if it is silent and holds something that another wants (design 4.4).
@@ -76,7 +84,8 @@ impl Sessions {
             report.count("sessions struck that owed something for long");
             ledger.open().evicted.insert(session);
             // A responsive session has had time to answer since the last fault.
-            let could = self.sound.is_some_and(|since| cluster.now() - since >= SOUND_FOR);
+            let noticed_at = self.losses_noticed_at.get(&session).copied().unwrap_or(0);
+            let could = self.sound.is_some_and(|since| cluster.now() >= since.max(noticed_at) + SOUND_FOR);
             if could && !ledger.open().stuck.contains(&session) {
                 report.fail(
                     Oracle::Settles,

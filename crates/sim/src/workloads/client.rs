@@ -478,10 +478,11 @@ fn send_request(
     if gone {
         return;
     }
+    let lost = move |world: &mut World| world.oracles.sessions.record_lost_message(id, now + deadline);
     let arrives = move |world: &mut World| {
         let Some(node_life) = world.cluster.life_of(node) else { return };
         let back = move |world: &mut World, answer: Option<_>| {
-            network::send(world, to, from, "answer", move |world| {
+            let answered = move |world: &mut World| {
                 client_at(world, index, life, move |world| {
                     if let Some((Err(DataError::NotServing { reason: NotServing::Overloaded }), _)) = answer {
                         let now = world.now();
@@ -496,7 +497,8 @@ fn send_request(
                     };
                     step_client(world, index, life, id, event);
                 });
-            });
+            };
+            network::send_or(world, (to, from), "answer", answered, lost);
         };
         data_plane::shard_request(
             world,
@@ -511,8 +513,8 @@ fn send_request(
     if percent > 0 && world.random.chance(percent) {
         world.report.count("requests held back on the way");
         let late = world.random.below(LATE_REQUEST_MS * MS);
-        world.after(late, "late request", move |world| network::send(world, from, to, "request", arrives));
+        world.after(late, "late request", move |world| network::send_or(world, (from, to), "request", arrives, lost));
     } else {
-        network::send(world, from, to, "request", arrives);
+        network::send_or(world, (from, to), "request", arrives, lost);
     }
 }
