@@ -289,7 +289,7 @@ fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String>
     // S3 servers and webhooks are verified with the system's authorities.
     let control = format!(
         "Package: weft\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {}\nInstalled-Size: {size}\n\
-         Section: admin\nPriority: optional\nDepends: ca-certificates\nRecommends: qemu-utils\nSuggests: libvirt-clients, nftables\n{built_using}{DESCRIPTION}",
+         Section: admin\nPriority: optional\nDepends: ca-certificates\nRecommends: qemu-utils\nSuggests: guestfish, libvirt-clients, nftables, virtinst\n{built_using}{DESCRIPTION}",
         maintainer()
     );
     write(&directory.join("control"), &control)?;

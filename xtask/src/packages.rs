@@ -93,6 +93,7 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so", "libvirt-daemon-driver-qemu")
         .needed_by("libvirtd"),
     tool("virsh", "libvirt-clients"),
+    tool("virt-install", "virtinst").needed_by("vmx"),
     tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
     tool("tcpdump", "tcpdump"),
     tool("strace", "strace"),

@@ -6,6 +6,7 @@ use crate::bases::{self, Base};
 use crate::error::{Error, Result, While};
 use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
+use crate::pattern::Origin;
 use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
 use crate::snapshots;
@@ -54,6 +55,9 @@ pub struct Backup {
     /// What the newest backup needs from outside its path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bases: Vec<Base>,
+    /// A pattern leaves a path with its own schedule alone, also on a machine that does not have that schedule.
+    #[serde(default, skip_serializing_if = "Origin::is_own")]
+    pub origin: Origin,
 }
 
 /// How far a schedule has got with reading its backups back.

@@ -97,8 +97,19 @@ pub enum Error {
          `setfattr -x`"
     )]
     BadSetting { name: String, cause: serde_json::Error },
+    #[error("this command takes no pattern such as {0}: name one VM, or the directory that has them all")]
+    NoPattern(TreePath),
     #[error("{0} has no schedule: see `weft schedule list`")]
     NoSchedule(TreePath),
+    #[error(
+        "{vms} VMs would keep {snapshots} snapshots, and a volume has at most {}: keep fewer, or spread the VMs over several volumes",
+        weft_types::limits::MAX_SNAPSHOTS
+    )]
+    TooManyKept { vms: usize, snapshots: u64 },
+    #[error(
+        "the other side has a {0} of its own: rename one of the two, or run `weft replicate add` for this path to send it all the same"
+    )]
+    PeerHasPath(TreePath),
     #[error("{0} is not replicated: see `weft replicate status`")]
     NoReplication(TreePath),
     #[error(

@@ -148,13 +148,21 @@ async fn with_frozen(
     // Two hosts that record at once may drop an entry, and that snapshot then claims nothing.
     let (existing, before) = (snapshots::list(volume).await?, GuestStates::read(volume).await?);
     let state_of = |other: &Snapshot| if other.id == snapshot.id { freeze.guests } else { before.of(other.id) };
-    let entries = existing.iter().filter_map(|other| Some([&key(other.id)[..], &[state_of(other)? as u8]].concat()));
-    settings::store_guest_states(volume, &entries.flatten().collect::<Vec<u8>>()).await?;
+    let entries = existing
+        .iter()
+        .filter(|other| part(other.id) == part(snapshot.id))
+        .filter_map(|other| Some([&key(other.id)[..], &[state_of(other)? as u8]].concat()));
+    settings::store_guest_states(volume, part(snapshot.id), &entries.flatten().collect::<Vec<u8>>()).await?;
     Ok((snapshot, freeze))
 }
 
-/// Ids are random, so half of one names its snapshot, and the entries of all snapshots fit into one extended attribute.
+/// Ids are random, so half of one names its snapshot.
 type Key = [u8; 8];
+
+/// The extended attribute that has a snapshot's entry. One could not hold those of a volume at its limit.
+const fn part(id: SnapshotId) -> u8 {
+    key(id)[0] % 32
+}
 
 const fn key(id: SnapshotId) -> Key {
     (id.0 as u64).to_le_bytes()

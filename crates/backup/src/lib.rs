@@ -7,6 +7,7 @@
 mod arrival;
 pub mod backups;
 pub mod bases;
+mod differences;
 mod error;
 pub mod flatten;
 pub mod freeze;
@@ -15,11 +16,13 @@ pub mod links;
 pub mod mutants;
 mod order;
 mod path;
+pub mod pattern;
 mod rate_limit;
 pub mod reader;
 mod receive;
 pub mod record;
 pub mod references;
+mod relatives;
 pub mod replication;
 mod retention;
 pub mod schedule;
@@ -41,10 +44,12 @@ pub use path::TreePath;
 pub use rate_limit::RateLimit;
 pub use receive::receive;
 pub use record::{Header, Record, Summary};
+pub use relatives::LEAST_SHARED_BYTES;
 pub use retention::{LongRetention, Retention};
 pub use send::send;
-pub use series::Interval;
-pub use staging::Staging;
+pub use series::{Interval, show_interval, show_times};
+pub use settings::tell as record_event;
+pub use staging::{Staging, Tree};
 pub use time_of_day::TimeOfDay;
 
 /// Reads or writes under way at once, of up to 1 MiB each. Scattered changes are small, so it takes many to keep nodes busy.

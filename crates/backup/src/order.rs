@@ -53,6 +53,7 @@ impl Order {
                 self.range(*offset, offset.saturating_add(bytes.len() as u64))
             }
             Record::Zeros(range) => self.range(range.start, range.end),
+            Record::Sharing(_) => Ok(()),
             Record::End => require(
                 self.names.contains_key(&self.header()?.path),
                 "it lacks the file or directory of which the snapshot was taken",

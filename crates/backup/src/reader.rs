@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
-use crate::record::{Contents, Earlier, Entry, Header, Named, Properties, Record};
+use crate::record::{Contents, Earlier, Entry, Header, Named, Properties, Record, Sharing};
+use crate::relatives::{LEAST_SHARED_BYTES, Relatives};
 use crate::{settings, snapshots};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -41,6 +42,10 @@ pub struct Reader<'a> {
     named: BTreeMap<InodeNumber, TreePath>,
     /// No change before this is reported.
     pub(crate) skip_to: Option<Position>,
+    /// With these, a file may be given as the changes to another one that the receiver has.
+    pub(crate) relatives: Option<Relatives<'a>>,
+    /// Of the last name, if that is such a file.
+    pub(crate) sharing: Option<Sharing>,
 }
 
 impl<'a> Reader<'a> {
@@ -67,7 +72,19 @@ impl<'a> Reader<'a> {
             base: base.map(|base| Named { name: base.name.clone(), id: base.id }),
         };
         let rest = tree_of(volume, snapshot).await?.into_iter();
-        Ok((header, Self { volume, snapshot, base: earlier, rest, named: BTreeMap::new(), skip_to: None }))
+        Ok((
+            header,
+            Self {
+                volume,
+                snapshot,
+                base: earlier,
+                rest,
+                named: BTreeMap::new(),
+                skip_to: None,
+                relatives: None,
+                sharing: None,
+            },
+        ))
     }
 
     /// The next `Entry` or `HardLink`. After the last one it checks that both snapshots stayed the same all the time.
@@ -114,15 +131,22 @@ impl<'a> Reader<'a> {
         Ok(Some((path.clone(), file.doing(format!("open {path} in snapshot `{}`", base.name))?)))
     }
 
-    async fn file(&self, path: &TreePath, attributes: &Attributes) -> Result<(Contents, FileData)> {
+    async fn file(&mut self, path: &TreePath, attributes: &Attributes) -> Result<(Contents, FileData)> {
         let doing = format!("read {path} in snapshot `{}`", self.snapshot.name);
         let file = self.volume.open(path.in_snapshot(self.snapshot), Access::Read).await.doing(&doing)?;
         let (earlier_path, earlier_file) = self.open_earlier(path, attributes).await?.unzip();
         let mut changes = file.changes_since(earlier_file.as_ref()).await.doing(&doing)?;
+        let kept_bytes = changes.kept_bytes();
+        let relatives =
+            self.relatives.as_mut().filter(|_| kept_bytes == 0 && attributes.size_bytes >= LEAST_SHARED_BYTES);
         if let Some(done) = self.skip_to.as_ref().filter(|done| *path <= done.path) {
             changes.skip_to(if *path == done.path { done.offset } else { u64::MAX });
+            relatives.into_iter().for_each(|relatives| relatives.note_received(path));
+        } else if let Some(relatives) = relatives
+            && let Some((sharing, since_relative)) = relatives.find(path, &file).await?
+        {
+            (self.sharing, changes) = (Some(sharing), since_relative);
         }
-        let kept_bytes = changes.kept_bytes();
         let earlier = earlier_path.filter(|_| kept_bytes > 0).map(|path| Earlier { path, kept_bytes });
         let next = async |(mut changes, doing): (Changes, String)| {
             Ok(changes.next().await.doing(&doing)?.map(|change| (change, (changes, doing))))

@@ -8,11 +8,12 @@ use crate::order::Order;
 use crate::path::TreePath;
 use crate::rate_limit::RateLimit;
 use crate::reader::Position;
-use crate::record::{Contents, Earlier, Entry, Header, Properties, Record, Summary};
+use crate::record::{Contents, Earlier, Entry, Header, Properties, Record, Sharing, Summary};
+use crate::relatives::Lookalikes;
 use crate::space::{Floor, Reserve};
 use crate::staging::{Checkpoint, PRIVATE_MODE, Staging};
-use crate::{REQUESTS_IN_FLIGHT, snapshots};
-use std::ops::Range;
+use crate::{REQUESTS_IN_FLIGHT, differences, snapshots};
+use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,9 +24,6 @@ use weft_types::{ErrorKind, FileKind};
 use weft_volume::{
     Access, AttributeChange, File, NewInode, NewSnapshot, Snapshot, TimeChange, Volume, XattrMode, Xattrs,
 };
-
-/// Zeros are made in steps, because a request has a part for each chunk and a deadline.
-const DISCARD_STEP_BYTES: u64 = 1 << 30;
 
 /// A checkpoint idles the link for two round trips.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
@@ -68,10 +66,18 @@ pub(crate) async fn receive_as(
         floor,
         resumable,
         saved: Instant::now(),
+        sharing: None,
+        lookalikes: Lookalikes::default(),
     };
     builder.tree().await?;
     if let Some(base) = &base {
         snapshots::check_unchanged(volume, base).await?;
+    }
+    // The snapshot of a relative may be gone by now, so it cannot show that it has become doubtful.
+    if let Some(Resumable { loss_count, .. }) = &builder.resumable
+        && volume.loss_count().await.doing("read the state of the volume")? != *loss_count
+    {
+        return Err(Error::of(ErrorKind::Io("the volume may have lost writes meanwhile".to_owned()), "receive"));
     }
     let name = header.snapshot.name.clone();
     let new = NewSnapshot { name: name.clone(), id: header.snapshot.id, taken: Some(header.taken) };
@@ -124,6 +130,19 @@ struct Builder<'a> {
     resumable: Option<Resumable>,
     /// When the last checkpoint was.
     saved: Instant,
+    /// Of the file that is named next.
+    sharing: Option<Sharing>,
+    lookalikes: Lookalikes,
+}
+
+/// What a file has when its records begin.
+#[derive(Clone, Copy)]
+struct Start {
+    /// What it took over from the base or from a relative.
+    kept_bytes: u64,
+    has_relative: bool,
+    /// From here on the sender does not know what the file has, and sends all data.
+    compared_from: Option<u64>,
 }
 
 impl Builder<'_> {
@@ -132,7 +151,10 @@ impl Builder<'_> {
         let mut record = self.records.next().await?;
         loop {
             record = match record {
-                Record::Entry(Entry { path, properties, .. }) if self.is_complete(&path) => {
+                Record::Entry(Entry { path, contents, properties, .. }) if self.is_complete(&path) => {
+                    if let Contents::File { size_bytes, .. } = contents {
+                        self.lookalikes.note(self.top.join(&path), size_bytes);
+                    }
                     made.push((path, properties));
                     self.records.next().await?
                 }
@@ -149,6 +171,10 @@ impl Builder<'_> {
                         .hard_link(self.top.join(to), self.top.join(&path))
                         .await
                         .doing(format!("link {path}"))?;
+                    self.records.next().await?
+                }
+                Record::Sharing(sharing) => {
+                    self.sharing = Some(sharing);
                     self.records.next().await?
                 }
                 Record::End => break,
@@ -193,20 +219,25 @@ impl Builder<'_> {
     async fn inode(&mut self, path: &TreePath, contents: Contents) -> Result<Record> {
         let new = match contents {
             Contents::File { size_bytes, earlier } => {
-                let kept_bytes = earlier.as_ref().map_or(0, |earlier| earlier.kept_bytes);
-                let file = match self.resumed().filter(|checkpoint| checkpoint.done.path == *path) {
-                    Some(checkpoint) if checkpoint.kept_bytes != kept_bytes => {
-                        return Err(Error::Malformed("a file does not fit the part that was sent before"));
-                    }
-                    Some(_) => {
-                        self.volume.open(self.top.join(path), Access::Write).await.doing(format!("open {path}"))?
+                let (sharing, resumed) = (self.sharing.take(), self.resumed().filter(|it| it.done.path == *path));
+                let (file, start) = match resumed {
+                    Some(&Checkpoint { kept_bytes, has_relative, done: Position { offset, .. }, .. }) => {
+                        if earlier.map(|it| it.kept_bytes) != Some(kept_bytes).filter(|it| *it > 0 && !has_relative) {
+                            return Err(Error::Malformed("a file does not fit the part that was sent before"));
+                        }
+                        let file = self.volume.open(self.top.join(path), Access::Write).await;
+                        let compared_from = has_relative.then_some(offset);
+                        (file.doing(format!("open {path}"))?, Start { kept_bytes, has_relative, compared_from })
                     }
                     None => {
                         self.remove_left_over(path).await?;
-                        self.begin_file(path, size_bytes, earlier).await?
+                        self.begin_file(path, size_bytes, earlier, sharing).await?
                     }
                 };
-                return self.fill(path, file, kept_bytes).await;
+                if start.kept_bytes == 0 {
+                    self.lookalikes.note(self.top.join(path), size_bytes);
+                }
+                return self.fill(path, file, size_bytes, start).await;
             }
             Contents::Directory => NewInode::Directory,
             Contents::Symlink { target } => NewInode::Symlink { target },
@@ -223,32 +254,73 @@ impl Builder<'_> {
         self.records.next().await
     }
 
-    async fn begin_file(&self, path: &TreePath, size_bytes: u64, earlier: Option<Earlier>) -> Result<File> {
+    /// Clones the file that the sender has named.
+    async fn clone_earlier(&self, to: &Path, snapshot: Option<&Snapshot>, earlier: &Earlier) -> Result {
+        let source = snapshot.map_or_else(|| self.top.join(&earlier.path), |it| earlier.path.in_snapshot(it));
+        let found = self.volume.metadata(&source).await.doing(format!("find {source:?}"))?;
+        if found.kind != FileKind::Regular || found.size_bytes < earlier.kept_bytes {
+            return Err(Error::Malformed("a file does not fit its base"));
+        }
+        self.volume.clone_path(&source, to).await.doing(format!("clone {source:?}"))
+    }
+
+    /// Returns what the clone has of the file, or 0 if it has made none.
+    async fn clone_lookalike(&mut self, path: &TreePath, size_bytes: u64, samples: &[(u64, Bytes)]) -> Result<u64> {
+        let Some(source) = self.lookalikes.find(self.volume, (path, size_bytes), samples).await? else { return Ok(0) };
+        match self.volume.clone_path(&source, self.top.join(path)).await {
+            // Its snapshot was deleted meanwhile, or it has too many layers.
+            Err(ErrorKind::NotFound | ErrorKind::Stale | ErrorKind::Invalid(_)) => Ok(0),
+            cloned => cloned.map(|()| size_bytes).doing(format!("clone {source:?}")),
+        }
+    }
+
+    async fn begin_file(
+        &mut self,
+        path: &TreePath,
+        size_bytes: u64,
+        earlier: Option<Earlier>,
+        sharing: Option<Sharing>,
+    ) -> Result<(File, Start)> {
         let (staged, doing) = (self.top.join(path), format!("make {path}"));
-        let (file, has_bytes) = match earlier.zip(self.base) {
-            None => (self.volume.create_new(staged).await.doing(&doing)?, 0),
-            Some((Earlier { path, kept_bytes }, base)) => {
-                let source = path.in_snapshot(base);
-                let found =
-                    self.volume.metadata(&source).await.doing(format!("find {path} in snapshot `{}`", base.name))?;
-                if found.kind != FileKind::Regular || found.size_bytes < kept_bytes {
-                    return Err(Error::Malformed("a file does not fit its base"));
-                }
-                self.volume.clone_path(source, &staged).await.doing(&doing)?;
-                let file = self.volume.open(staged, Access::Write).await.doing(&doing)?;
-                if kept_bytes < found.size_bytes {
-                    file.set_size(kept_bytes).await.doing(&doing)?;
-                }
-                (file, kept_bytes)
+        let mut start = Start { kept_bytes: 0, has_relative: false, compared_from: None };
+        let is_clone = earlier.is_some() && self.base.is_some();
+        match (earlier.zip(self.base), sharing) {
+            (Some((earlier, base)), _) => {
+                self.clone_earlier(&staged, Some(base), &earlier).await?;
+                start.kept_bytes = earlier.kept_bytes;
             }
+            (None, Some(Sharing::Relative(snapshot, earlier))) => {
+                self.clone_earlier(&staged, snapshot.as_ref(), &earlier).await?;
+                if let Some(snapshot) = &snapshot {
+                    snapshots::check_unchanged(self.volume, snapshot).await?;
+                }
+                (start.kept_bytes, start.has_relative) = (earlier.kept_bytes, true);
+            }
+            (None, Some(Sharing::Samples(samples))) => {
+                if let kept_bytes @ 1.. = self.clone_lookalike(path, size_bytes, &samples).await? {
+                    start = Start { kept_bytes, has_relative: true, compared_from: Some(0) };
+                }
+            }
+            (None, None) => {}
+        }
+        let (file, mut has_bytes) = if is_clone || start.has_relative {
+            let has_bytes = self.volume.metadata(&staged).await.doing(&doing)?.size_bytes;
+            (self.volume.open(&staged, Access::Write).await.doing(&doing)?, has_bytes)
+        } else {
+            (self.volume.create_new(&staged).await.doing(&doing)?, 0)
         };
+        if start.kept_bytes < has_bytes {
+            file.set_size(start.kept_bytes).await.doing(&doing)?;
+            has_bytes = start.kept_bytes;
+        }
         if has_bytes < size_bytes {
             file.set_size(size_bytes).await.doing(&doing)?;
         }
-        Ok(file)
+        Ok((file, start))
     }
 
-    async fn fill(&mut self, path: &TreePath, file: File, kept_bytes: u64) -> Result<Record> {
+    async fn fill(&mut self, path: &TreePath, file: File, size_bytes: u64, start: Start) -> Result<Record> {
+        let Start { kept_bytes, has_relative, mut compared_from } = start;
         let doing = format!("write {path}");
         let mut under_way = JoinSet::new();
         let mut unsaved_end = None;
@@ -258,11 +330,11 @@ impl Builder<'_> {
                 && !has_gaps.load(Ordering::SeqCst)
                 && self.saved.elapsed() >= CHECKPOINT_INTERVAL
             {
-                wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
+                self.wait_for_all_but(0, &mut under_way, &doing).await?;
                 file.flush().await.doing(&doing)?;
                 let (snapshot, base) = (self.header.snapshot.id, self.header.base.as_ref().map(|base| base.id));
                 let done = Position { path: path.clone(), offset: end };
-                self.staging.save(&Checkpoint { snapshot, base, loss_count, done, kept_bytes }).await?;
+                self.staging.save(&Checkpoint { snapshot, base, loss_count, done, kept_bytes, has_relative }).await?;
                 (self.saved, unsaved_end) = (Instant::now(), None);
             }
             // What has arrived is also saved while the sender stalls.
@@ -272,29 +344,47 @@ impl Builder<'_> {
                 Record::Data { offset, bytes } => {
                     let end = offset + bytes.len() as u64;
                     self.limit.admit(bytes.len()).await;
-                    self.floor.admit(bytes.len() as u64).await?;
-                    under_way.spawn(async move { to.write(offset, bytes).await });
+                    if let Some(from) = compared_from {
+                        under_way.spawn(async move {
+                            differences::clear(&to, from..offset).await?;
+                            differences::write(&to, offset, &bytes).await
+                        });
+                    } else {
+                        self.floor.admit(bytes.len() as u64).await?;
+                        under_way.spawn(async move { to.write(offset, bytes).await.map(|()| 0) });
+                    }
                     end
                 }
-                Record::Zeros(Range { start, end }) => {
-                    under_way.spawn(async move {
-                        for start in (start..end).step_by(DISCARD_STEP_BYTES as usize) {
-                            to.discard(start..end.min(start + DISCARD_STEP_BYTES)).await?;
-                        }
-                        Ok(())
-                    });
+                Record::Zeros(range) => {
+                    let end = range.end;
+                    let range = compared_from.unwrap_or(range.start)..end;
+                    under_way.spawn(async move { differences::discard(&to, range).await.map(|()| 0) });
                     end
                 }
                 other => break other,
             };
-            wait_for_all_but(REQUESTS_IN_FLIGHT - 1, &mut under_way).await.doing(&doing)?;
-            unsaved_end = Some(end);
+            self.wait_for_all_but(REQUESTS_IN_FLIGHT - 1, &mut under_way, &doing).await?;
+            (unsaved_end, compared_from) = (Some(end), compared_from.and(Some(end)));
         };
-        wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
+        self.wait_for_all_but(0, &mut under_way, &doing).await?;
+        if let Some(from) = compared_from {
+            differences::clear(&file, from..size_bytes).await.doing(&doing)?;
+        }
         // Only a flush of the file itself tells of acknowledged writes that were lost.
         file.flush().await.doing(&doing)?;
         file.close().await.doing(&doing)?;
         Ok(following)
+    }
+
+    async fn wait_for_all_but(&mut self, left: usize, under_way: &mut JoinSet<Written>, doing: &str) -> Result {
+        while under_way.len() > left
+            && let Some(written) = under_way.join_next().await
+        {
+            if let bytes @ 1.. = written.unwrap_or_else(|error| Err(ErrorKind::Io(error.to_string()))).doing(doing)? {
+                self.floor.admit(bytes).await?;
+            }
+        }
+        Ok(())
     }
 
     /// A clone brings those of the base along, and what is new inherits access lists from its directory.
@@ -311,16 +401,8 @@ impl Builder<'_> {
     }
 }
 
-type Written = std::result::Result<(), ErrorKind>;
-
-async fn wait_for_all_but(left: usize, under_way: &mut JoinSet<Written>) -> Written {
-    while under_way.len() > left
-        && let Some(written) = under_way.join_next().await
-    {
-        written.map_err(|error| ErrorKind::Io(error.to_string()))??;
-    }
-    Ok(())
-}
+/// With the bytes that the floor has yet to admit.
+type Written = std::result::Result<u64, ErrorKind>;
 
 #[cfg(test)]
 mod tests {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use weft_types::{FileKind, Timestamp};
-use weft_volume::{SnapshotId, Xattrs};
+use weft_volume::{Snapshot, SnapshotId, Xattrs};
 
 /// What one record carries of a file.
 pub const MAX_DATA_BYTES: u64 = 1 << 20;
@@ -28,6 +28,19 @@ pub enum Record {
     },
     Zeros(Range<u64>),
     End,
+    /// About the file that is named next. No stream has it: it passes only from a sender to a receiver in one process.
+    #[serde(skip)]
+    Sharing(Sharing),
+}
+
+/// How a clone can share its data again where it arrives (decision 0078).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Sharing {
+    /// The file begins as a part of this relative, and only its changes follow. The relative lies in a snapshot of the receiver, or
+    /// else has arrived just before.
+    Relative(Option<Snapshot>, Earlier),
+    /// Some blocks of the file with their offsets, by which the receiver may find a relative. All data follow.
+    Samples(Vec<(u64, Bytes)>),
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

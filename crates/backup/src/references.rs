@@ -34,6 +34,19 @@ pub struct Reference {
     target: PathBuf,
 }
 
+impl Reference {
+    #[must_use]
+    pub fn file(&self) -> &TreePath {
+        &self.file
+    }
+
+    /// Whether it has an absolute name for a file in `directory`, wherever the volume is mounted.
+    #[must_use]
+    pub fn is_absolute_into(&self, directory: &Path) -> bool {
+        dependents::absolute_name(&self.target).is_some_and(|name| name.ancestors().any(|top| top.ends_with(directory)))
+    }
+}
+
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, kind, target } = self;

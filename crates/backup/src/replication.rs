@@ -3,6 +3,7 @@
 //! Each side keeps its own [`Replication`]. Data go only to a side whose setting says that it receives them from this very volume.
 //! Transfer, promotion and removal hold one lock in the receiving volume, so nothing arrives after a promotion.
 
+mod inheritance;
 mod transfer;
 
 pub(crate) use transfer::can_resume_after;
@@ -11,6 +12,7 @@ pub use transfer::{Link, When};
 use crate::bases::{self, Base};
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
+use crate::pattern::{Job, Origin};
 use crate::retention::Retention;
 use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
@@ -37,6 +39,11 @@ pub struct Replication {
     /// The newest snapshot that was sent needs these backing files from outside the path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     bases: Vec<Base>,
+    #[serde(default, skip_serializing_if = "Origin::is_own")]
+    pub origin: Origin,
+    /// A pattern has made or changed it, and the other side does not know yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unannounced: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -164,6 +171,17 @@ impl Replication {
     /// # Errors
     /// When a side has another role or another peer for the path.
     pub async fn add(here: &Volume, there: &Volume, path: &TreePath, every: Interval, to: Destination) -> Result<bool> {
+        let is_changed = Self::add_from(Origin::Own, (here, there), path, every, to).await?;
+        Job::Replication.end_exemption(here, path).await.map(|()| is_changed)
+    }
+
+    async fn add_from(
+        origin: Origin,
+        (here, there): (&Volume, &Volume),
+        path: &TreePath,
+        every: Interval,
+        to: Destination,
+    ) -> Result<bool> {
         let (this, other) = (Site::of(here).await?, Site::of(there).await?);
         if this == other {
             return Err(Error::ToItself);
@@ -184,9 +202,11 @@ impl Replication {
             peer: this,
             is_superseded: false,
             bases: Vec::new(),
+            origin: Origin::Own,
+            is_unannounced: false,
         };
         let bases = ours.as_ref().map(|ours| ours.bases.clone()).unwrap_or_default();
-        let sending = Self { role: Role::Sends(to), peer: other, bases, ..receiving.clone() };
+        let sending = Self { role: Role::Sends(to), peer: other, bases, origin, ..receiving.clone() };
         if ours.as_ref() == Some(&sending) && settings::find(there, path).await?.as_ref() == Some(&receiving) {
             return Ok(false);
         }

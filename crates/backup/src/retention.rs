@@ -61,6 +61,12 @@ impl Period {
 pub struct Retention(BTreeMap<Period, u16>);
 
 impl Retention {
+    /// How many snapshots stay at most.
+    #[must_use]
+    pub fn most_kept(&self) -> u64 {
+        self.0.values().copied().map(u64::from).sum()
+    }
+
     /// The moments whose snapshots stay. Days are those of the zone of `at`, or else of UTC.
     #[must_use]
     pub fn kept(&self, moments: &BTreeSet<Timestamp>, at: Option<&TimeOfDay>) -> BTreeSet<Timestamp> {

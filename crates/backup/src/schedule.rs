@@ -1,8 +1,11 @@
 //! Snapshots by the clock. A snapshot is named after its interval, so any number of boxes may run a schedule at once.
 
+mod inheritance;
+
 use crate::error::{Error, Result};
 use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
+use crate::pattern::{Job, Origin};
 use crate::retention::Retention;
 use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
@@ -23,6 +26,8 @@ pub struct Schedule {
     pub freeze: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<TimeOfDay>,
+    #[serde(default, skip_serializing_if = "Origin::is_own")]
+    pub origin: Origin,
 }
 
 impl Setting for Schedule {
@@ -56,7 +61,7 @@ impl Schedule {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn of(volume: &Volume, path: &TreePath) -> Result<Option<Self>> {
-        settings::find(volume, path).await
+        if path.is_pattern() { Self::pattern(volume, path).await } else { settings::find(volume, path).await }
     }
 
     /// Replaces the schedule of its path.
@@ -64,17 +69,35 @@ impl Schedule {
     /// # Errors
     /// When the path is missing.
     pub async fn set(&self, volume: &Volume) -> Result {
+        if self.path.is_pattern() {
+            return self.set_pattern(volume).await;
+        }
         snapshots::check_schedulable(volume, &self.path).await?;
+        Job::Schedule.end_exemption(volume, &self.path).await?;
         settings::store(volume, self).await
     }
 
-    /// Its snapshots stay.
+    /// Its snapshots stay. A VM that has inherited it leaves its pattern, and one with its own schedule inherits again.
     ///
     /// # Errors
     /// When the path has none.
     pub async fn remove(volume: &Volume, path: &TreePath) -> Result {
-        let schedule: Self = settings::find(volume, path).await?.ok_or_else(|| Error::NoSchedule(path.clone()))?;
-        settings::remove(volume, &schedule).await
+        let schedule = Self::of(volume, path).await?.ok_or_else(|| Error::NoSchedule(path.clone()))?;
+        if path.is_pattern() {
+            return schedule.remove_pattern(volume).await;
+        }
+        if schedule.origin == Origin::Inherited {
+            Job::Schedule.exempt(volume, path).await?;
+        }
+        schedule.end(volume).await
+    }
+
+    /// For a path that is deleted.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn end(&self, volume: &Volume) -> Result {
+        settings::remove(volume, self).await
     }
 
     /// # Errors

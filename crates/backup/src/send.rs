@@ -3,7 +3,8 @@
 use crate::REQUESTS_IN_FLIGHT;
 use crate::error::{Error, Result};
 use crate::reader::{FileData, Position, ReadRange, Reader};
-use crate::record::{Contents, Entry, MAX_DATA_BYTES, Record, Summary};
+use crate::record::{Contents, Entry, MAX_DATA_BYTES, Record, Sharing, Summary};
+use crate::relatives::Relatives;
 use crate::space::Sample;
 use futures_util::stream::{self, TryStreamExt};
 use std::ops::Range;
@@ -21,19 +22,19 @@ pub async fn send(
     base: Option<&Snapshot>,
     to: mpsc::Sender<Record>,
 ) -> Result<Summary> {
-    send_from(volume, snapshot, base, None, to).await
+    send_from((volume, None), snapshot, base, None, to).await
 }
 
-/// The same without the data before `done`, which the receiver has.
+/// The same without the data before `done`, which the receiver has, and without those of the relatives in the volume `there`.
 pub(crate) async fn send_from(
-    volume: &Volume,
+    (volume, there): (&Volume, Option<&Volume>),
     snapshot: &Snapshot,
     base: Option<&Snapshot>,
     done: Option<Position>,
     to: mpsc::Sender<Record>,
 ) -> Result<Summary> {
     let (header, mut reader) = Reader::open(volume, snapshot, base).await?;
-    reader.skip_to = done;
+    (reader.skip_to, reader.relatives) = (done, there.map(|there| Relatives::new(volume, there, snapshot)));
     let mut summary = Summary::default();
     let mut put = async |record: Record| {
         summary.count(&record);
@@ -41,10 +42,14 @@ pub(crate) async fn send_from(
     };
     put(Record::Begin(header)).await?;
     while let Some((name, data)) = reader.next_name().await? {
-        let kept_bytes = match &name {
-            Record::Entry(Entry { contents: Contents::File { earlier: Some(earlier), .. }, .. }) => earlier.kept_bytes,
+        let kept_bytes = match (&name, &reader.sharing) {
+            (Record::Entry(Entry { contents: Contents::File { earlier: Some(earlier), .. }, .. }), _)
+            | (_, Some(Sharing::Relative(_, earlier))) => earlier.kept_bytes,
             _ => 0,
         };
+        if let Some(sharing) = reader.sharing.take() {
+            put(Record::Sharing(sharing)).await?;
+        }
         put(name).await?;
         let Some(FileData { changes, read }) = data else { continue };
         let pieces = changes.map_ok(|change| stream::iter(pieces(change).map(Ok))).try_flatten();
@@ -62,13 +67,13 @@ pub(crate) async fn send_from(
 
 /// An estimate of the space that the records of [`send_from`] take at the receiver.
 pub(crate) async fn data_to_send(
-    volume: &Volume,
+    (volume, there): (&Volume, &Volume),
     snapshot: &Snapshot,
     base: Option<&Snapshot>,
     done: Option<Position>,
 ) -> Result<u64> {
     let ((_, mut reader), mut sample) = (Reader::open(volume, snapshot, base).await?, Sample::new(snapshot.size_bytes));
-    reader.skip_to = done;
+    (reader.skip_to, reader.relatives) = (done, Some(Relatives::new(volume, there, snapshot)));
     while let Some((_, data)) = reader.next_name().await? {
         let Some(FileData { mut changes, read }) = data else { continue };
         while let Some(Change { bytes, kind }) = changes.try_next().await? {

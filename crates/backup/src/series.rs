@@ -30,6 +30,21 @@ impl Interval {
     }
 }
 
+/// As in "every 1d at 02:30 Europe/Berlin".
+#[must_use]
+pub fn show_times(every: Interval, at: Option<&TimeOfDay>) -> String {
+    show_interval(every) + &at.map(|at| format!(" at {at}")).unwrap_or_default()
+}
+
+/// As it is typed.
+#[must_use]
+pub fn show_interval(interval: Interval) -> String {
+    let seconds = interval.seconds();
+    let whole = [(86_400, "d"), (3600, "h"), (60, "m")].into_iter().find(|(scale, _)| seconds.is_multiple_of(*scale));
+    let (scale, unit) = whole.unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / scale)
+}
+
 pub struct Series {
     pub prefix: String,
     pub path: TreePath,

@@ -13,7 +13,7 @@ use weft_types::{ErrorKind, EventKind};
 use weft_volume::{Volume, XattrMode, Xattrs};
 
 const BUSY_EVERY: Duration = Duration::from_secs(30);
-const GUEST_STATES: &[u8] = b"trusted.weft.guest-states";
+const GUEST_STATES: &str = "trusted.weft.guest-states";
 const ROOT: &str = "";
 const READING: &str = "read the settings of the volume";
 const CHANGING: &str = "change the settings of the volume";
@@ -184,12 +184,14 @@ pub async fn note_freeze(volume: &Volume, setting: &impl Setting, trouble: Optio
     }
 }
 
+/// All parts, one after the other.
 pub async fn guest_states(volume: &Volume) -> Result<Vec<u8>> {
-    Ok(volume.xattr(ROOT, GUEST_STATES).await.doing(READING)?.unwrap_or_default())
+    Ok(beginning_with(volume, GUEST_STATES).await?.into_values().flatten().collect())
 }
 
-pub async fn store_guest_states(volume: &Volume, entries: &[u8]) -> Result {
-    volume.set_xattr(ROOT, GUEST_STATES, entries, XattrMode::CreateOrReplace).await.doing(CHANGING)
+pub async fn store_guest_states(volume: &Volume, part: u8, entries: &[u8]) -> Result {
+    let name = format!("{GUEST_STATES}.{part}");
+    volume.set_xattr(ROOT, name.as_bytes(), entries, XattrMode::CreateOrReplace).await.doing(CHANGING)
 }
 
 /// Keeps how a run went. Only a change between good and bad is an event, and of all boxes only the one tells it that made the change.
@@ -216,7 +218,7 @@ pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>)
     }
 }
 
-/// Only an administrator may add to the events. For others the work goes on without.
+/// Most kinds of events need an administrator. For others the work goes on without.
 pub async fn tell(volume: &Volume, kind: EventKind, what: &str) {
     if let Err(error) = volume.record_event(kind, what).await {
         tracing::warn!(%error, what, "this message could not be added to the event list");

@@ -40,7 +40,14 @@ pub async fn list(volume: &Volume) -> Result<Vec<Snapshot>> {
 /// # Errors
 /// When there is none of this name.
 pub async fn find(volume: &Volume, name: &str) -> Result<Snapshot> {
-    list(volume).await?.into_iter().find(|found| found.name == name).ok_or_else(|| Error::NoSnapshot(name.to_owned()))
+    named(volume, name).await?.ok_or_else(|| Error::NoSnapshot(name.to_owned()))
+}
+
+/// The cost does not depend on the snapshots of other VMs.
+async fn named(volume: &Volume, name: &str) -> Result<Option<Snapshot>> {
+    let prefix = name.char_indices().next_back().map_or("", |(last, _)| &name[..last]);
+    let similar = volume.snapshots_named(prefix).await.doing("list the snapshots")?;
+    Ok(similar.into_iter().find(|found| found.name == name))
 }
 
 /// Finds a snapshot that a difference can begin at.
@@ -55,7 +62,7 @@ pub async fn find_base(volume: &Volume, name: &str) -> Result<Snapshot> {
 /// Snapshots are read by name. This shows afterwards that the name stood for the same one all the time.
 pub(crate) async fn check_unchanged(volume: &Volume, used: &Snapshot) -> Result {
     let is_same = |now: &Snapshot| now.directory == used.directory && now.doubtful == used.doubtful;
-    if list(volume).await?.iter().any(is_same) { Ok(()) } else { Err(Error::Vanished(used.name.clone())) }
+    if named(volume, &used.name).await?.iter().any(is_same) { Ok(()) } else { Err(Error::Vanished(used.name.clone())) }
 }
 
 /// # Errors
@@ -76,7 +83,19 @@ pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
     if crate::links::target_of(volume, path).await?.is_some() {
         return Err(Error::IsLink(path.clone()));
     }
-    if exists(volume, path).await? { Ok(()) } else { Err(Error::NoPath(path.clone())) }
+    let missing = if path.is_pattern() { Error::NoPattern } else { Error::NoPath };
+    if exists(volume, path).await? { Ok(()) } else { Err(missing(path.clone())) }
+}
+
+/// For a path that a user may have mistyped.
+///
+/// # Errors
+/// When it neither exists nor has a snapshot.
+pub async fn check_known(volume: &Volume, path: &TreePath) -> Result {
+    let path = &path.parent().filter(|_| path.is_pattern()).unwrap_or_else(|| path.clone());
+    let is_known =
+        exists(volume, path).await? || list(volume).await?.iter().any(|one| TreePath::of(one).is_within(path));
+    if is_known { Ok(()) } else { Err(Error::NoPath(path.clone())) }
 }
 
 /// # Errors

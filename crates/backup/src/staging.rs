@@ -29,6 +29,9 @@ pub(crate) struct Checkpoint {
     pub done: Position,
     /// What the file at that position took over from the base.
     pub kept_bytes: u64,
+    /// It took that over from a relative instead, which the next run may not find again.
+    #[serde(default)]
+    pub has_relative: bool,
 }
 
 type Answer<T = ()> = std::result::Result<T, ErrorKind>;
@@ -117,6 +120,12 @@ impl Staging {
         Ok(jiff::Timestamp::from_second(created.seconds).unwrap_or_default())
     }
 
+    /// It does not exist at first. What is renamed out of it stays.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     fn lock_path(&self) -> PathBuf {
         self.directory.with_extension(LOCK_ENDING)
     }
@@ -138,14 +147,7 @@ impl Staging {
 
     async fn empty(&self) -> Answer {
         self.drop_checkpoint().await?;
-        let Tree { files, directories } = Tree::read(&self.volume, &self.directory).await?;
-        for (file, _) in &files {
-            self.volume.remove_file(file).await?;
-        }
-        for directory in directories.iter().rev() {
-            self.volume.remove_directory(directory).await?;
-        }
-        Ok(())
+        Tree::read(&self.volume, &self.directory).await?.remove(&self.volume).await
     }
 
     /// It goes first, so that none outlives its data.
@@ -228,14 +230,28 @@ async fn clear_left_over(volume: &Volume) -> Answer {
 
 /// All names below a directory, which may be absent.
 #[derive(Default)]
-struct Tree {
-    files: Vec<(PathBuf, FileKind)>,
+pub struct Tree {
+    pub files: Vec<(PathBuf, FileKind)>,
     /// The top comes first, and each directory before those in it.
     directories: Vec<PathBuf>,
 }
 
 impl Tree {
-    async fn read(volume: &Volume, top: &Path) -> Answer<Self> {
+    /// # Errors
+    /// What the cluster refuses. The names before that are gone.
+    pub async fn remove(&self, volume: &Volume) -> Answer {
+        for (file, _) in &self.files {
+            volume.remove_file(file).await?;
+        }
+        for directory in self.directories.iter().rev() {
+            volume.remove_directory(directory).await?;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// When the cluster does not answer, or `top` is no directory.
+    pub async fn read(volume: &Volume, top: &Path) -> Answer<Self> {
         let (mut tree, mut to_list) = (Self::default(), vec![top.to_path_buf()]);
         while let Some(directory) = to_list.pop() {
             let mut entries = match volume.list(&directory).await {

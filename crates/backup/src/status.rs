@@ -232,8 +232,14 @@ mod tests {
     #[test]
     fn a_schedule_is_late_once_an_interval_has_no_snapshot_also_if_it_never_ran() {
         let every = Interval(3600.try_into().unwrap());
-        let schedule =
-            Schedule { path: TreePath::default(), every, keep: "3".parse().unwrap(), freeze: false, at: None };
+        let schedule = Schedule {
+            path: TreePath::default(),
+            every,
+            keep: "3".parse().unwrap(),
+            freeze: false,
+            at: None,
+            origin: crate::pattern::Origin::Own,
+        };
         let snapshot = |seconds| Snapshot {
             name: schedule.series().name_at(at(seconds)),
             id: SnapshotId(1),

@@ -31,8 +31,16 @@ impl<'a> Counter<'a> {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn own_bytes(&self, snapshot: &Snapshot) -> Result<u64> {
-        let counted = self.volume.own_bytes_of_snapshot(snapshot, &self.space).await;
+        let counted = self.volume.own_bytes_of_snapshots(std::slice::from_ref(snapshot), &self.space).await;
         counted.doing(format!("count the space of snapshot `{}`", snapshot.name))
+    }
+
+    /// The same for snapshots that are deleted together. That is more than the sum, by the blocks that only they share.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn joint_bytes(&self, snapshots: &[Snapshot]) -> Result<u64> {
+        self.volume.own_bytes_of_snapshots(snapshots, &self.space).await.doing("count the space of the snapshots")
     }
 }
 

@@ -5,10 +5,12 @@
 mod allocator;
 mod commands;
 mod consent;
+mod examples;
 mod guests;
 mod host_names;
 mod interrupt;
 mod locate;
+mod moment;
 mod mount_helper;
 mod output;
 mod pasted;
@@ -76,6 +78,9 @@ enum Command {
     /// Create, inspect, change, heal and delete volumes
     #[command(subcommand)]
     Volume(commands::volume::VolumeCommand),
+    /// List, import, clone and delete whole VMs
+    #[command(subcommand)]
+    Vm(commands::vm::VmCommand),
     /// Create, import, export, clone, resize and delete images
     #[command(subcommand)]
     Image(commands::image::ImageCommand),
@@ -178,6 +183,7 @@ fn run(context: Context<'_>, line: &CommandLine) -> Outcome {
         Command::Token(command) => commands::token::run(context, command),
         Command::Identity(command) => commands::identity::run(context, command),
         Command::Volume(command) => commands::volume::run(context, command),
+        Command::Vm(command) => commands::vm::run(context, command),
         Command::Image(command) => commands::image::run(context, command),
         Command::Snapshot(command) => commands::snapshot::run(context, command),
         Command::Schedule(command) => commands::schedule::run(context, command),
@@ -195,7 +201,7 @@ fn run(context: Context<'_>, line: &CommandLine) -> Outcome {
         Command::Monitor(arguments) => commands::monitor::run(context, arguments),
         Command::Salvage(command) => commands::salvage::run(context, command),
         Command::Debug(command) => commands::debug::run(context, command),
-        Command::Manual(arguments) => commands::manual::run(arguments, CommandLine::command()),
+        Command::Manual(arguments) => commands::manual::run(arguments, examples::added_to(CommandLine::command())),
     }
 }
 

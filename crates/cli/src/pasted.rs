@@ -125,7 +125,7 @@ mod tests {
             ("disk|add|a|/b|--journal|\"/c\"", "the value of --journal has quotes"),
             ("snapshot|info|vms|“monday”", "has quotes"),
             ("client|join|-|--dir=~/identity", "write $HOME"),
-            ("snapshot|list|vms/web", "the volume name `vms/web` contains `/`"),
+            ("snapshot|info|vms/web|a", "the volume name `vms/web` contains `/`"),
             ("snapshot|roll-back|vms@monday|a", "contains `@`"),
             ("mount|weft:vms|/mnt/vms", "contains `:`"),
         ] {

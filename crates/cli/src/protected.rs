@@ -17,7 +17,10 @@ pub async fn vm_with_disk(volume: &Volume, path: &Path) -> Outcome<Option<String
 }
 
 /// The files that protected VMs need, each with the name of its VM.
-async fn files_of_vms(volume: &Volume) -> Outcome<Vec<(PathBuf, String)>> {
+///
+/// # Errors
+/// When the cluster does not answer.
+pub async fn files_of_vms(volume: &Volume) -> Outcome<Vec<(PathBuf, String)>> {
     let find = async {
         let mut all = Vec::new();
         let mut entries = volume.list(HA_DIRECTORY).await?;

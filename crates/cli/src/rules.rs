@@ -23,6 +23,7 @@ pub enum Rule {
 }
 
 const TABLE: &[(&str, &[Rule])] = &[
+    ("backup extract", &[]),
     ("backup files", &[]),
     ("backup init", &[Repeats]),
     ("backup list", &[]),
@@ -155,6 +156,11 @@ const TABLE: &[(&str, &[Rule])] = &[
     ("token revoke", &[]),
     ("top", &[]),
     ("unmount", &[]),
+    ("vm clone", &[]),
+    ("vm delete", &[Destroys, SparesGuests]),
+    ("vm import", &[TakesSpace, Copies]),
+    ("vm info", &[]),
+    ("vm list", &[]),
     ("volume create", &[Repeats]),
     ("volume delete", &[Destroys]),
     ("volume digest", &[]),
@@ -164,6 +170,7 @@ const TABLE: &[(&str, &[Rule])] = &[
     ("volume rebalance", &[Repeats]),
     ("volume scrub", &[]),
     ("volume set", &[Destroys, TakesSpace, Repeats]),
+    ("volume space", &[]),
     ("volume status", &[]),
 ];
 

@@ -77,6 +77,20 @@ impl Client {
         Ok(Self::of(session, Some(Renewal::new(options.identity.clone(), identity, network))))
     }
 
+    /// For a short session with an identity that its owner renews, such as a node's.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_as(
+        identity: &Identity,
+        options: &ConnectOptions,
+        volume: &str,
+        mount_point: &str,
+    ) -> Result<Self, ConnectError> {
+        let network = QuicNetwork::bind(identity, options)?;
+        Self::connect_over(network, identity.control_addresses.clone(), options, volume, mount_point).await
+    }
+
     /// Starts what is done for its files, and for this machine's key.
     pub(crate) fn of(session: Rc<MountSession>, renewal: Option<Renewal>) -> Self {
         if let Some(renewal) = renewal {

@@ -69,7 +69,10 @@ pub use crate::core::{Borrower, KernelThread, LockOutcome};
 pub use admin::{AdminClient, NodeAnswer};
 pub use client::{Client, DirectoryPage};
 pub use error::ConnectError;
-pub use files::{Change, Difference, FileLeft, LimitDelay, ListedFile, LockRequest, ObjectSpace, Sealed, Seek};
+pub use files::{
+    Change, Difference, FileLeft, FileLineage, LayeredFile, LimitDelay, ListedFile, LockRequest, ObjectSpace, Sealed,
+    Seek,
+};
 pub use identity::{IDENTITY_FILES, Identity, IdentityError};
 pub use options::{
     Access, ConnectOptions, DEFAULT_MEMORY_MIB, Durability, FlushScope, MemoryLimit, OpenContents, SizeEffect,

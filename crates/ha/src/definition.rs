@@ -109,6 +109,16 @@ impl Definition {
         definition
     }
 
+    /// The files and directories that the guest changes, its disks first, each with what it is.
+    ///
+    /// # Errors
+    /// When it also writes to something that is no file.
+    pub(crate) fn written(&self) -> Result<impl Iterator<Item = (&'static str, &Path)>, String> {
+        let disks = self.writable_disks.iter().map(|disk| ("disk", disk.as_path()));
+        let all = disks.chain(self.state.iter().map(|(what, path)| (*what, path.as_path())));
+        self.refusal.clone().map_or(Ok(all), Err)
+    }
+
     fn refuse(&mut self, why: impl Into<String>) {
         self.refusal.get_or_insert(why.into());
     }

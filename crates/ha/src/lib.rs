@@ -11,6 +11,7 @@
 //! | `needs`, `checks`, `readiness`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
 //! | `whereabouts`, `writers`, `endings` | which files have a VM's latest writes, and the evidence for that |
 //! | `layout`, `drives`, `xml`, `pending` | the description of disks by which standbys follow a guest |
+//! | `cloned` | pure: the definition of a VM's clone |
 //! | `headers` | the backing files of a VM that does not run |
 //! | `edits`, `migration` | which definition was changed last, and why a guest could not migrate |
 //! | `paths`, `pinning` | the files that no client may delete |
@@ -24,6 +25,7 @@
 pub mod admission;
 mod agent;
 mod checks;
+pub mod cloned;
 pub mod decision;
 pub mod definition;
 pub mod drift;

@@ -19,8 +19,10 @@ pub(crate) fn changed(xml: &str, mut changes: Vec<Change>) -> String {
     xml
 }
 
-pub(crate) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('\'', "&apos;")
+/// For text, and for attributes in either kind of quotes.
+#[must_use]
+pub fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('\'', "&apos;").replace('"', "&quot;")
 }
 
 pub(crate) fn attribute_range(node: Node<'_, '_>, name: &str) -> Option<Range<usize>> {

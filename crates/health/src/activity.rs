@@ -39,6 +39,18 @@ pub struct Busy {
 /// # Errors
 /// When the cluster does not answer.
 pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
+    let volumes: Vec<VolumeRecord> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
+    let mut busy = activity(admin, &volumes)?;
+    busy.truncate(max);
+    add_limits(admin, &volumes, &mut busy);
+    Ok(busy)
+}
+
+/// All images that mounts report, in the order of [`busiest`], without their limits.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub fn activity(admin: &Admin, volumes: &[VolumeRecord]) -> Outcome<Vec<Busy>> {
     let uses = match admin.ask(AdminRequest::Use, "read the I/O activity")? {
         AdminReply::Use(uses) => uses,
         other => return Err(unexpected(&other)),
@@ -47,14 +59,17 @@ pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
         AdminReply::Sessions(sessions) => sessions,
         other => return Err(unexpected(&other)),
     };
-    let volumes: Vec<VolumeRecord> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
     // A leader of an earlier release has none.
     let waits = match admin.ask(AdminRequest::Waits, "read why requests wait") {
         Ok(AdminReply::Waits(waits)) => waits.into_iter().collect(),
         _ => BTreeMap::new(),
     };
-    let mut busy = judge(&uses, &waits, &sessions, &volumes, max);
-    for volume in &volumes {
+    Ok(judge(&uses, &waits, &sessions, volumes))
+}
+
+/// It costs requests for each image.
+pub fn add_limits(admin: &Admin, volumes: &[VolumeRecord], busy: &mut [Busy]) {
+    for volume in volumes {
         let images: Vec<&mut Busy> = busy.iter_mut().filter(|image| image.volume == volume.name).collect();
         if images.is_empty() {
             continue;
@@ -67,7 +82,6 @@ pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
             image.limits = own.map(|own| own.or(default)).filter(|limits| !limits.is_unlimited());
         }
     }
-    Ok(busy)
 }
 
 /// For each path. The names of one depth are looked up together.
@@ -108,7 +122,6 @@ fn judge(
     waits: &BTreeMap<SessionId, Vec<FileWaits>>,
     sessions: &[SessionSummary],
     volumes: &[VolumeRecord],
-    max: usize,
 ) -> Vec<Busy> {
     let of_mount = |mount: &MountUse| {
         let session = sessions.iter().find(|session| session.session == mount.session)?;
@@ -135,7 +148,6 @@ fn judge(
         [WaitReason::Group, WaitReason::Metadata].iter().any(|reason| busy.waiting.contains_key(reason.name()))
     };
     busy.sort_by(|a, b| is_stuck(b).cmp(&is_stuck(a)).then(requests(b).total_cmp(&requests(a))));
-    busy.truncate(max);
     busy
 }
 
@@ -188,12 +200,11 @@ mod tests {
         ];
         let stuck = FileWaits { path: "idle.raw".into(), requests: vec![(WaitReason::Group, 3)] };
         let first =
-            judge(&uses, &[(SessionId(1), vec![stuck])].into(), &[session(1, "hv1"), session(2, "hv2")], &[], 1)
-                .remove(0);
+            judge(&uses, &[(SessionId(1), vec![stuck])].into(), &[session(1, "hv1"), session(2, "hv2")], &[]).remove(0);
         assert_eq!((first.path.as_str(), first.waiting), ("idle.raw", [("group", 3)].into()));
-        let busy = judge(&uses, &BTreeMap::new(), &[session(1, "hv1"), session(2, "hv2")], &[], 2);
+        let busy = judge(&uses, &BTreeMap::new(), &[session(1, "hv1"), session(2, "hv2")], &[]);
         let seen: Vec<_> = busy.iter().map(|b| (b.path.as_str(), b.host.as_str(), b.writes_per_second)).collect();
-        assert_eq!(seen, [("busy.raw", "hv2", 200.0), ("b", "hv2", 50.0)]);
+        assert_eq!(seen, [("busy.raw", "hv2", 200.0), ("b", "hv2", 50.0), ("idle.raw", "hv1", 1.0)]);
         assert_eq!(busy[0].sync_ms, None);
         assert_eq!((busy[0].written_bytes_per_second, busy[0].write_ms, busy[0].read_ms), (819_200, Some(1.5), None));
     }

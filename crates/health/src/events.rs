@@ -3,6 +3,7 @@
 //! Must not know: who shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use weft_backup::TreePath;
 use weft_proto::admin::{AdminReply, Event};
 use weft_proto::events::TypedEvent;
 use weft_types::{DiskId, EventKind, NodeId, Severity};
@@ -51,6 +52,9 @@ impl Happened {
         let unit = if self.is_of_block() { "block" } else { "group" };
         match self.alike {
             0 => self.what.clone(),
+            others if self.kind == Some(EventKind::BackupMade) => {
+                format!("{}; {others} more before it, which --since lists", self.what)
+            }
             1 => format!("{}; the same in another {unit}", self.what),
             others => format!("{}; the same in {others} other {unit}s", self.what),
         }
@@ -76,9 +80,41 @@ fn likeness(typed: &TypedEvent) -> Option<(NodeId, String)> {
     typed.is_of_a_group().then(|| (event.node, without_numbers()))
 }
 
-/// In the order in which each thing happened last.
+/// Events are sentences, which name a path with or without its volume, and a protected VM by its domain.
+#[must_use]
+pub fn is_about(what: &str, volume: &str, path: &TreePath) -> bool {
+    let of = what.strip_prefix("volume ").and_then(|rest| rest.split_once(':')).map(|(name, _)| name);
+    let in_volume = (!path.is_root()).then(|| path.to_string());
+    let place = volume.to_owned() + in_volume.as_deref().unwrap_or_default();
+    let domain = path.as_ref().file_name().map(|name| format!("VM {}", name.display()));
+    let is_part = |c: char| c.is_alphanumeric() || "-_".contains(c);
+    let without_volume = in_volume.into_iter().chain(domain).filter(|_| of.is_none_or(|of| of == volume));
+    std::iter::once(place).chain(without_volume).any(|name| {
+        what.match_indices(&name).any(|(at, _)| {
+            let rest = &what[at + name.len()..];
+            !what[..at].ends_with(|c| is_part(c) || c == '/')
+                && !rest.strip_prefix('.').unwrap_or(rest).starts_with(is_part)
+        })
+    })
+}
+
+/// As [`told_with_each_backup`], but backups that follow each other are one line, so that 500 do not hide a failure.
 #[must_use]
 pub fn told_once(events: &[TypedEvent]) -> Vec<Happened> {
+    let mut told: Vec<Happened> = Vec::new();
+    for mut happened in told_with_each_backup(events) {
+        let is_backup = |one: &Happened| one.kind == Some(EventKind::BackupMade);
+        if let Some(before) = told.pop_if(|before| is_backup(before) && is_backup(&happened)) {
+            happened.alike = before.alike + 1;
+        }
+        told.push(happened);
+    }
+    told
+}
+
+/// In the order in which each thing happened last.
+#[must_use]
+pub fn told_with_each_backup(events: &[TypedEvent]) -> Vec<Happened> {
     let mut told: Vec<Happened> = Vec::new();
     let mut last_of: BTreeMap<(NodeId, String), usize> = BTreeMap::new();
     let mut counted = BTreeSet::new();
@@ -113,6 +149,34 @@ mod tests {
 
     fn of_kind(kind: EventKind, event: TypedEvent) -> TypedEvent {
         TypedEvent { kind: Some(kind), ..event }
+    }
+
+    #[test]
+    fn an_event_is_about_a_vm_only_if_it_names_that_one() {
+        let is_about_web = |what| is_about(what, "vms", &TreePath::from_path("web".as_ref()).unwrap());
+        for what in ["deletes vms/web/disk.raw", "volume vms: /web was backed up", "VM web is down", "deletes vms/web."]
+        {
+            assert!(is_about_web(what), "{what}");
+        }
+        for what in [
+            "deletes vms/web-test/disk.raw",
+            "deletes fast/web",
+            "volume fast: /web was backed up",
+            "deletes vms/web.raw",
+            "VM web2 is down",
+            "/old/web",
+        ] {
+            assert!(!is_about_web(what), "{what}");
+        }
+    }
+
+    #[test]
+    fn backups_in_a_row_are_one_line_unless_each_is_asked_for() {
+        let backup = |number| of_kind(EventKind::BackupMade, event(number, 0, "made"));
+        let events = [backup(1), event(2, 0, "failed"), backup(3), backup(4), backup(5)];
+        let said: Vec<_> = told_once(&events).iter().map(Happened::sentence).collect();
+        assert_eq!(said, ["made", "failed", "made; 2 more before it, which --since lists"]);
+        assert_eq!(told_with_each_backup(&events).len(), 5);
     }
 
     #[test]

@@ -30,6 +30,7 @@
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
 //! | `activity` | the busiest images |
+//! | `vms`, `vm_space` | each VM with its space and its jobs |
 
 mod activity;
 mod backups;
@@ -61,10 +62,12 @@ mod slow_disks;
 mod system_disks;
 mod upkeep;
 mod verdict;
+mod vm_space;
+pub mod vms;
 mod volatile;
 mod volume;
 
-pub use activity::{Busy, busiest};
+pub use activity::{Busy, activity, add_limits, busiest};
 pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState, read as read_stored};
 pub use deleted::deleted_files;
 pub use features::Features;

@@ -30,6 +30,8 @@ pub struct Appliance {
     pub named: Vec<PathBuf>,
     /// `false`: the order of the disks is only that of the archive.
     pub is_described: bool,
+    /// The text of its OVF.
+    pub description: Option<Vec<u8>>,
 }
 
 pub enum ApplianceDisk {
@@ -85,7 +87,8 @@ fn read(package: Package<'_>) -> Outcome<Appliance> {
     } else {
         undescribed_disks(&package)?
     };
-    Ok(Appliance { disks, named: package.named.unwrap_or_default(), is_described })
+    let description = descriptions.first().map(|member| text_of(member, package.path)).transpose()?;
+    Ok(Appliance { disks, named: package.named.unwrap_or_default(), is_described, description })
 }
 
 /// With its final slash. The names in a description or manifest are relative to it.

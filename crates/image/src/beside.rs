@@ -19,6 +19,10 @@ const NAMES_SHOWN: usize = 8;
 pub enum Beside {
     Allowed,
     NotAllowed,
+    /// The operator has named a VM, and so its disks. Other files still need consent.
+    OnlyDisks,
+    /// The image comes from standard input or over ssh.
+    InStream,
     /// What lies beside the archive does not lie beside the image.
     InArchive,
     /// The image is a temporary copy of a file in a volume.
@@ -49,6 +53,12 @@ impl Beside {
         if self == Self::InVolume {
             return Err(Self::in_volume(image, needs));
         }
+        if self == Self::InStream {
+            return Err(Failure::input(format!(
+                "{shown} {needs}, and a stream has only one file: import a NAME-flat.vmdk without snapshots by itself, or else copy \
+                 the directory here"
+            )));
+        }
         let paths: Vec<PathBuf> = names.iter().map(|name| place_of(image, name)).collect();
         for (name, path) in names.iter().zip(&paths) {
             if !fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
@@ -59,7 +69,7 @@ impl Beside {
                 )));
             }
         }
-        if self == Self::NotAllowed {
+        if self == Self::NotAllowed || self == Self::OnlyDisks && !paths.iter().all(|path| is_of_a_vm(path)) {
             return Err(Failure::input(format!(
                 "{shown} {needs} ({}): add `--with-named-files` if what it names in its directory may be copied into the volume",
                 listed(&paths)
@@ -67,6 +77,12 @@ impl Beside {
         }
         Ok(paths)
     }
+}
+
+/// Whether the file is named like a VMDK, a piece of one, or a manifest.
+fn is_of_a_vm(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    name.contains(".vmdk") || name.ends_with(".mf")
 }
 
 /// Images carry the paths of the machine where they were made, Windows too: only the last name counts.

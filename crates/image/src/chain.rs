@@ -8,7 +8,7 @@ use crate::in_use::{self, Running};
 use crate::kind::{self, Disk, Format, SECTOR_BYTES};
 use crate::qemu::{self, Address, DataFile, ImageInfo};
 use crate::vmdk::{Descriptor, Extent, Layout, MAX_DESCRIPTOR_BYTES};
-use crate::{foreign, qcow2};
+use crate::{foreign, grain_tables, qcow2};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::File;
 use std::io::Write;
@@ -29,6 +29,16 @@ pub struct Chain {
     backing_files: usize,
     /// What was read beside the image.
     pub named: Vec<PathBuf>,
+    /// The one extent of the last backing file, if that is a raw disk from its first byte on.
+    flat_extent: Option<(PathBuf, File)>,
+}
+
+/// A raw file that has the disk as it was before its snapshots.
+pub struct FlatBase {
+    pub path: PathBuf,
+    pub file: File,
+    /// The ranges that the snapshots have written or zeroed since, ascending.
+    pub changed: Vec<Range<u64>>,
 }
 
 /// An image with all that it builds on.
@@ -36,22 +46,51 @@ pub struct Layer {
     pub address: Address,
     /// Ascending; everything else reads as zeros.
     pub data: Vec<Range<u64>>,
+    /// What differs from the last backing file, at most.
+    changed: Vec<Range<u64>>,
     info: ImageInfo,
+}
+
+/// The disk of a VMDK descriptor.
+struct Described {
+    address: Address,
+    parent: Option<Vec<u8>>,
+    /// If it has one extent, and that is sparse.
+    only_extent: Option<File>,
+}
+
+/// Ascending, and up to `end`.
+fn united(some: &[Range<u64>], others: &[Range<u64>], end: u64) -> Vec<Range<u64>> {
+    let mut all: Vec<_> = some.iter().chain(others).map(|range| range.start..range.end.min(end)).collect();
+    all.retain(|range| !range.is_empty());
+    all.sort_by_key(|range| range.start);
+    all.dedup_by(|next, last| {
+        let touches = next.start <= last.end;
+        last.end = if touches { last.end.max(next.end) } else { last.end };
+        touches
+    });
+    all
 }
 
 impl Chain {
     #[must_use]
     pub const fn new(beside: Beside, running: Running) -> Self {
-        Self { beside, running, open_files: Vec::new(), backing_files: 0, named: Vec::new() }
+        Self { beside, running, open_files: Vec::new(), backing_files: 0, named: Vec::new(), flat_extent: None }
+    }
+
+    /// `top` is what [`Self::open`] has returned.
+    pub fn flat_base(&mut self, top: &Layer) -> Option<FlatBase> {
+        self.flat_extent.take().map(|(path, file)| FlatBase { path, file, changed: top.changed.clone() })
     }
 
     /// # Errors
     /// One sentence when a file is missing, may not be read, or is damaged.
     pub fn open(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<Layer> {
-        let (mut address, parent) = if kind::is_descriptor(file, disk, path)? {
+        let Described { mut address, parent, only_extent } = if kind::is_descriptor(file, disk, path)? {
             self.described(file, path, disk)?
         } else {
-            (Address::of(path, &self.hand_over(file)?, kind::length_of(file, path)?, disk), None)
+            let address = Address::of(path, &self.hand_over(file)?, kind::length_of(file, path)?, disk);
+            Described { address, parent: None, only_extent: None }
         };
         if let Some(name) = kind::data_file(file, disk, path)? {
             let (data, at) = self.one_named(path, "keeps its data in another file", &name)?;
@@ -68,13 +107,46 @@ impl Chain {
         if disk.format == Format::Qcow2 {
             qcow2::check_length(file, &disk.part, path)?;
         }
-        if let Some(name) = parent.as_deref().or(info.backing_filename.as_deref().map(str::as_bytes)) {
-            address.set_backing(self.backing(path, name, &info)?);
+        let Some(name) = parent.as_deref().or(info.backing_filename.as_deref().map(str::as_bytes)) else {
+            return Ok(Layer { data: qemu::map(&address, &info)?.data, changed: Vec::new(), address, info });
+        };
+        let (below, alone) = (self.backing(path, name, &info)?, address.clone());
+        address.set_backing(below.address);
+        let (own, data) = if disk.format == Format::Vmdk {
+            let own = self.own_ranges(path, alone, &info, only_extent)?;
+            let data = united(&own, &below.data, info.virtual_size);
+            (own, data)
+        } else {
+            qemu::map(&address, &info).map(|map| (map.own, map.data))?
+        };
+        if below.info.virtual_size != info.virtual_size {
+            self.flat_extent = None;
         }
-        Ok(Layer { data: qemu::data_ranges(&address, &info)?, address, info })
+        Ok(Layer { data, changed: united(&own, &below.changed, info.virtual_size), address, info })
     }
 
-    fn backing(&mut self, child: &Path, name: &[u8], info: &ImageInfo) -> Outcome<Address> {
+    /// What a VMDK's snapshot has written or zeroed. Mapped on its parent, it would cost a system call there for each grain of the disk.
+    fn own_ranges(
+        &mut self,
+        path: &Path,
+        mut alone: Address,
+        info: &ImageInfo,
+        only_extent: Option<File>,
+    ) -> Outcome<Vec<Range<u64>>> {
+        let read = only_extent.map_or(Ok(None), |extent| grain_tables::changed(&extent)).map_err(|why| {
+            Failure::input(format!(
+                "the delta of {path:?} is damaged or truncated ({why}): get a whole copy and import that"
+            ))
+        })?;
+        if let Some(ranges) = read {
+            return Ok(ranges);
+        }
+        let empty = self.hand_over(&tempfile::tempfile().doing("make a temporary file")?)?;
+        alone.set_backing(Address::of(path, &empty, 0, &Disk { format: Format::Raw, part: 0..0 }));
+        Ok(qemu::map(&alone, info)?.own)
+    }
+
+    fn backing(&mut self, child: &Path, name: &[u8], info: &ImageInfo) -> Outcome<Layer> {
         let (file, path) = self.one_named(child, "builds on another image", name)?;
         let child = child.display();
         self.backing_files += 1;
@@ -99,11 +171,10 @@ impl Chain {
                 "{path:?} is not the disk of which {child} is a snapshot, or was changed since: put that one in its place"
             )));
         }
-        Ok(below.address)
+        Ok(below)
     }
 
-    /// The disk of a VMDK descriptor, and the name of its parent.
-    fn described(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<(Address, Option<Vec<u8>>)> {
+    fn described(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<Described> {
         let shown = path.display();
         let wrong = |why: &str| {
             Failure::input(format!("{shown} is not a readable vmdk ({why}): export the VM as an OVA and import that"))
@@ -117,6 +188,7 @@ impl Chain {
         let descriptor = Descriptor::parse(&text).map_err(|why| wrong(&why))?;
         let names: Vec<&[u8]> = descriptor.extents.iter().filter_map(|extent| extent.name).collect();
         let mut found = self.beside.find(path, "is a vmdk whose data are in other files", &names)?.into_iter();
+        let first_path = found.as_slice().first().cloned();
 
         // A split disk of 2 TB has a thousand files. Should the limit stay, opening them says so.
         let most = getrlimit(Resource::Nofile).maximum;
@@ -128,10 +200,21 @@ impl Chain {
             places.push(place);
             disk_offset = disk_offset.saturating_add(extent.sectors.saturating_mul(SECTOR_BYTES));
         }
+        // `extent` has just handed it over.
+        let last = self.open_files.last().map(File::try_clone).transpose().doing("keep a file of the image open")?;
+        let only_extent = match (descriptor.parent, &descriptor.extents[..]) {
+            (None, [Extent { layout: Layout::Flat { first_sector: 0 }, .. }]) => {
+                self.flat_extent = first_path.zip(last);
+                None
+            }
+            (_, [Extent { layout: Layout::Sparse(_), .. }]) => last,
+            _ => None,
+        };
         let anew = descriptor.written_anew(&places);
         let mut own = tempfile::tempfile().doing("make a temporary file")?;
         own.write_all(anew.as_bytes()).doing("write a temporary file")?;
-        Ok((Address::of_descriptor(path, &self.hand_over(&own)?, files), descriptor.parent.map(<[u8]>::to_vec)))
+        let address = Address::of_descriptor(path, &self.hand_over(&own)?, files);
+        Ok(Described { address, parent: descriptor.parent.map(<[u8]>::to_vec), only_extent })
     }
 
     fn extent(&mut self, extent: &Extent<'_>, path: Option<PathBuf>) -> Outcome<PathBuf> {

@@ -1,6 +1,6 @@
 //! Moving an image between a source or target outside and a file of a volume, several pieces at a time.
 
-use crate::source::Source;
+use crate::source::{Reader, Source};
 use crate::target::Target;
 use crate::{PIECE_BYTES, PIECES_IN_FLIGHT};
 use bytes::Bytes;
@@ -46,23 +46,45 @@ async fn import_pieces(
     bar: &ProgressBar,
     under_way: &mut JoinSet<Result<(), Failure>>,
 ) -> Outcome {
-    for piece in pieces(&source.data.clone()) {
-        let length = usize::try_from(piece.end - piece.start).doing("copy a piece")?;
-        let mut buffer = vec![0u8; length];
-        source.read(piece.start, &mut buffer).doing(format!("read the image at byte {}", piece.start))?;
-        bar.inc(length as u64);
-        if is_zero(&buffer) {
-            continue;
+    let is_over_base = source.is_over_base;
+    // Returns whether the piece has data.
+    let mut write = async |offset: u64, buffer: Vec<u8>| -> Outcome<bool> {
+        let (length, has_data) = (buffer.len() as u64, !is_zero(&buffer));
+        bar.inc(length);
+        if has_data {
+            floor.admit(length).await?;
+        } else if !is_over_base {
+            return Ok(false);
         }
-        floor.admit(length as u64).await?;
         if under_way.len() >= PIECES_IN_FLIGHT {
             finish_one(under_way).await?;
         }
         let file = file.clone();
-        under_way.spawn(async move { file.write(piece.start, buffer).await.map_err(|error| write_failure(&error)) });
+        under_way.spawn(async move {
+            let written =
+                if has_data { file.write(offset, buffer).await } else { file.discard(offset..offset + length).await };
+            written.map_err(|error| write_failure(&error))
+        });
+        Ok(has_data)
+    };
+    for piece in pieces(&source.data.clone()) {
+        let mut buffer = vec![0u8; usize::try_from(piece.end - piece.start).doing("copy a piece")?];
+        source.read(piece.start, &mut buffer).doing(format!("read the image at byte {}", piece.start))?;
+        write(piece.start, buffer).await?;
+    }
+    if let Reader::Stream(stream) = &mut source.reader {
+        while let Some(buffer) = stream.next().await? {
+            let piece = source.size_bytes..source.size_bytes + buffer.len() as u64;
+            source.size_bytes = piece.end;
+            source.data.extend(write(piece.start, buffer).await?.then_some(piece));
+        }
     }
     while !under_way.is_empty() {
         finish_one(under_way).await?;
+    }
+    if let Reader::Stream(stream) = &source.reader {
+        source.size_bytes = stream.disk_bytes(source.size_bytes)?;
+        file.set_size(source.size_bytes).await.map_err(|error| write_failure(&error))?;
     }
     Ok(())
 }

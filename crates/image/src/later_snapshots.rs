@@ -26,8 +26,12 @@ fn names_as_parent(snapshot: &Path, parent: &str) -> bool {
 /// The name of a file in the same directory that has newer data of this disk.
 #[must_use]
 pub fn later_snapshot(disk: &Path) -> Option<String> {
-    let own = disk.file_name()?.to_str()?;
+    let remote = crate::stream::Remote::of(disk);
+    let own = remote.as_ref().map_or(disk, |remote| remote.path()).file_name()?.to_str()?;
     let (stem, ending) = own.rsplit_once('.')?;
+    if !["vmdk", "vhdx", "vhd"].contains(&ending.to_ascii_lowercase().as_str()) {
+        return None;
+    }
     let directory = disk.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let is_later = |name: &String| {
         let Some((other, other_ending)) = name.rsplit_once('.') else { return false };
@@ -41,6 +45,9 @@ pub fn later_snapshot(disk: &Path) -> Option<String> {
             _ => false,
         }
     };
+    if let Some(remote) = &remote {
+        return remote.neighbours().ok()?.into_iter().filter(is_later).max();
+    }
     let names = directory.read_dir().ok()?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     names.filter(is_later).max()
 }

@@ -56,20 +56,20 @@ pub fn disks(bytes: &[u8]) -> Result<Vec<DescribedDisk>, String> {
     disks.into_iter().map(|disk| described(root, disk)).collect()
 }
 
-fn named<'a, 'i>(within: Node<'a, 'i>, name: &'static str) -> impl Iterator<Item = Node<'a, 'i>> {
+pub fn named<'a, 'i>(within: Node<'a, 'i>, name: &'static str) -> impl Iterator<Item = Node<'a, 'i>> {
     within.descendants().filter(move |node| node.tag_name().name() == name)
 }
 
-fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+pub fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     node.attributes().find(|found| found.name() == name).map(|found| found.value()).filter(|value| !value.is_empty())
 }
 
-fn field<'a>(item: Node<'a, '_>, name: &str) -> Option<&'a str> {
+pub fn field<'a>(item: Node<'a, '_>, name: &str) -> Option<&'a str> {
     item.children().find(|child| child.tag_name().name() == name)?.text().map(str::trim)
 }
 
 /// The ids of the disks in the hardware sections: by boot order, controller and address.
-fn attached<'a>(root: Node<'a, '_>) -> Vec<&'a str> {
+pub fn attached<'a>(root: Node<'a, '_>) -> Vec<&'a str> {
     let mut found = Vec::new();
     let mut controllers = Vec::new();
     for item in named(root, "HostResource").filter_map(|resource| resource.parent()) {
@@ -117,17 +117,20 @@ fn capacity_bytes(root: Node<'_, '_>, disk: Node<'_, '_>) -> Option<u64> {
     if let Some(key) = count.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
         count = attribute(named(root, "Property").find(|property| attribute(*property, "key") == Some(key))?, "value")?;
     }
-    // "byte", or a product such as "byte * 2^30".
-    let units = attribute(disk, "capacityAllocationUnits").unwrap_or("byte").replace(' ', "");
-    let unit_bytes = match units.strip_prefix("byte")? {
-        "" => 1,
+    let unit_bytes = unit_bytes(attribute(disk, "capacityAllocationUnits").unwrap_or("byte"))?;
+    count.trim().parse::<u64>().ok()?.checked_mul(unit_bytes)
+}
+
+/// `units` is "byte", or a product such as "byte * 2^30".
+pub fn unit_bytes(units: &str) -> Option<u64> {
+    match units.replace(' ', "").strip_prefix("byte")? {
+        "" => Some(1),
         factor => {
             let factor = factor.strip_prefix('*')?;
             let (base, exponent) = factor.split_once('^').unwrap_or((factor, "1"));
-            base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)?
+            base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)
         }
-    };
-    count.trim().parse::<u64>().ok()?.checked_mul(unit_bytes)
+    }
 }
 
 #[cfg(test)]

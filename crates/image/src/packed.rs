@@ -151,7 +151,7 @@ pub fn write_out(content: &mut impl Read, path: &Path) -> Outcome<File> {
 }
 
 /// Fewer bytes than there is room for: these are the last.
-fn fill(from: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+pub fn fill(from: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     let mut length = 0;
     while length < buffer.len() {
         match from.read(&mut buffer[length..]) {

@@ -20,6 +20,7 @@ const SERVER_PATIENCE: Duration = Duration::from_secs(10);
 
 /// An image as QEMU's tools are to open it: exactly these bytes of this file, in exactly this format. Nothing is guessed from the
 /// name, so one with a colon is no protocol, nor from the contents.
+#[derive(Clone)]
 pub struct Address {
     options: Vec<(String, OsString)>,
     /// As people know it.
@@ -102,6 +103,7 @@ impl Address {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct ImageInfo {
+    pub virtual_size: u64,
     #[serde(default)]
     pub backing_filename: Option<String>,
     #[serde(default)]
@@ -132,6 +134,8 @@ struct MapEntry {
     length: u64,
     data: bool,
     zero: bool,
+    /// Some image of the chain has written or zeroed it. QEMU says so from 6.1 on.
+    present: Option<bool>,
     /// 0 in the image itself, 1 in its backing file, and so on.
     depth: u32,
     /// Where its bytes lie in the image file; absent for compressed clusters and holes.
@@ -187,12 +191,19 @@ pub fn info(image: &Address) -> Outcome<ImageInfo> {
     serde_json::from_slice(&output.stdout).doing(format!("understand what qemu-img says of {path}"))
 }
 
+pub struct Map {
+    /// Ascending; everything else reads as zeros.
+    pub data: Vec<Range<u64>>,
+    /// What the image itself has written or zeroed, and with an older QEMU also some of what it has not.
+    pub own: Vec<Range<u64>>,
+}
+
 /// Refuses an image whose tables are damaged or whose clusters lie past the end of the file, and gives the runs that
 /// hold data otherwise.
 ///
 /// # Errors
 /// As said.
-pub fn data_ranges(image: &Address, info: &ImageInfo) -> Outcome<Vec<Range<u64>>> {
+pub fn map(image: &Address, info: &ImageInfo) -> Outcome<Map> {
     let path = image.path.display();
     let check = qemu_img("check", image)?;
     let report: Option<CheckReport> = serde_json::from_slice(&check.stdout).ok();
@@ -219,8 +230,10 @@ pub fn data_ranges(image: &Address, info: &ImageInfo) -> Outcome<Vec<Range<u64>>
             "{path} is truncated: it refers to data past its end at {length} bytes; get a whole copy and import that"
         )));
     }
+    let own = entries.iter().filter(|e| e.depth == 0 && e.present != Some(false));
+    let own = own.map(|e| e.start..e.start + e.length).collect();
     let with_data = entries.into_iter().filter(|e| e.data && !e.zero && e.length > 0);
-    Ok(with_data.map(|e| e.start..e.start + e.length).collect())
+    Ok(Map { data: with_data.map(|e| e.start..e.start + e.length).collect(), own })
 }
 
 /// Makes an empty qcow2 image.

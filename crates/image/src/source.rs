@@ -2,11 +2,12 @@
 
 use crate::appliance::{self, Appliance, ApplianceDisk};
 use crate::beside::Beside;
-use crate::chain::Chain;
+use crate::chain::{Chain, FlatBase};
 use crate::in_use::{self, Running};
 use crate::kind::{self, Disk, Format, SECTOR_BYTES};
 use crate::packed::{self, Unpacked};
 use crate::qemu::{Serve, ServedImage};
+use crate::stream::{self, RawStream};
 use crate::{foreign, ovf, raw};
 use rustix::fs::SeekFrom;
 use std::fs::File;
@@ -32,11 +33,25 @@ pub struct Source {
     pub named_files: Vec<PathBuf>,
     /// The file of an appliance that holds this disk.
     pub member: Option<String>,
-    reader: Reader,
+    flat_base: Option<FlatBase>,
+    /// The target is a clone of the flat base, so zeros must replace what it has.
+    pub(crate) is_over_base: bool,
+    pub(crate) reader: Reader,
 }
 
-enum Reader {
-    Raw { file: File, start: u64 },
+pub(crate) struct Opened {
+    pub disks: Vec<Source>,
+    /// The text of an appliance's OVF.
+    pub description: Option<Vec<u8>>,
+}
+
+pub(crate) enum Reader {
+    /// Its size and its data are known when it has been copied.
+    Stream(Box<RawStream>),
+    Raw {
+        file: File,
+        start: u64,
+    },
     Served(Box<ServedImage>),
     Zeros,
 }
@@ -46,7 +61,18 @@ enum Reader {
 /// # Errors
 /// One sentence when the image is unsupported, damaged, truncated or unreadable.
 pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
+    open_described(path, options).map(|opened| opened.disks)
+}
+
+pub(crate) fn open_described(path: &Path, options: SourceOptions) -> Outcome<Opened> {
+    if let Some(opened) = stream::open(path, options)? {
+        return Ok(opened);
+    }
     let file = File::open(path).map_err(|e| Failure::input(format!("could not open {}: {e}", path.display())))?;
+    open_file(file, path, options)
+}
+
+pub(crate) fn open_file(file: File, path: &Path, options: SourceOptions) -> Outcome<Opened> {
     let kind = file.metadata().doing(format!("read {}", path.display()))?.file_type();
     if !kind.is_file() && !kind.is_block_device() {
         return Err(Failure::input(format!("{} is neither a file nor a block device", path.display())));
@@ -111,10 +137,10 @@ pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
             path.display()
         );
     }
-    Ok(vec![source])
+    Ok(Opened { disks: vec![source], description: None })
 }
 
-fn sources_of(mut appliance: Appliance, path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
+fn sources_of(mut appliance: Appliance, path: &Path, options: SourceOptions) -> Outcome<Opened> {
     let mut sources = Vec::new();
     for disk in &appliance.disks {
         let mut source = match disk {
@@ -133,12 +159,38 @@ fn sources_of(mut appliance: Appliance, path: &Path, options: SourceOptions) -> 
             path.display()
         );
     }
-    Ok(sources)
+    Ok(Opened { disks: sources, description: appliance.description })
 }
 
 impl Source {
     const fn new(size_bytes: u64, format: Format, data: Vec<Range<u64>>, reader: Reader) -> Self {
-        Self { size_bytes, format, data, named_files: Vec::new(), member: None, reader }
+        Self {
+            size_bytes,
+            format,
+            data,
+            named_files: Vec::new(),
+            member: None,
+            flat_base: None,
+            is_over_base: false,
+            reader,
+        }
+    }
+
+    pub(crate) fn of_stream(stream: RawStream) -> Self {
+        Self::new(0, Format::Raw, Vec::new(), Reader::Stream(Box::new(stream)))
+    }
+
+    /// The raw file of a VMDK that has the disk as it was before its snapshots, if it has any.
+    #[must_use]
+    pub fn flat_base(&self) -> Option<&Path> {
+        self.flat_base.as_ref().map(|base| base.path.as_path())
+    }
+
+    /// For a target that is a clone of [`Self::flat_base`]: from now on only the changes of the snapshots are copied.
+    pub fn leave_out_flat_base(&mut self) {
+        if let Some(base) = self.flat_base.take() {
+            (self.data, self.is_over_base) = (base.changed, true);
+        }
     }
 
     pub(crate) fn open(file: &File, path: &Path, disk: &Disk, options: SourceOptions) -> Outcome<Self> {
@@ -174,6 +226,8 @@ impl Source {
         Ok(Self {
             size_bytes,
             format: disk.format,
+            flat_base: chain.flat_base(&layer),
+            is_over_base: false,
             data: layer.data,
             named_files: chain.named,
             member: None,
@@ -210,7 +264,19 @@ impl Source {
     pub(crate) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> std::io::Result<()> {
         match &mut self.reader {
             Reader::Raw { file, start } => file.read_exact_at(buffer, *start + offset),
-            Reader::Served(served) => served.connection.read(offset, buffer),
+            Reader::Served(served) => {
+                let Some(FlatBase { file, changed, .. }) = &self.flat_base else {
+                    return served.connection.read(offset, buffer);
+                };
+                // Through a delta, QEMU would read the base in single grains.
+                file.read_exact_at(buffer, offset)?;
+                let (end, first) = (offset + buffer.len() as u64, changed.partition_point(|range| range.end <= offset));
+                changed[first..].iter().take_while(|range| range.start < end).try_for_each(|range| {
+                    let (from, to) = (range.start.max(offset), range.end.min(end));
+                    served.connection.read(from, &mut buffer[(from - offset) as usize..(to - offset) as usize])
+                })
+            }
+            Reader::Stream(_) => Err(std::io::ErrorKind::NotSeekable.into()),
             Reader::Zeros => {
                 buffer.fill(0);
                 Ok(())

@@ -14,3 +14,9 @@ pub fn doubt_snapshots(view: &dyn View, volume: VolumeId) -> Option<Batch> {
     crate::namespace::snapshots::doubt_all(&mut Space::new(&mut txn, volume)).ok()?;
     Some(txn.finish(CommandReply::Done).ok()?.batch)
 }
+
+/// The key of the number of a volume's snapshots.
+#[must_use]
+pub fn snapshot_count(volume: VolumeId) -> Vec<u8> {
+    crate::keys::snapshot_count(volume)
+}

@@ -75,6 +75,11 @@ pub(crate) fn admits_writer(record: Option<&[u8]>, session: SessionId, mount_poi
     !has(r#""target":null"#) || has(&format!(r#""session":{}}}"#, session.0)) || mount_point == "weft image"
 }
 
+/// How many snapshots a volume can have at this level.
+pub(crate) fn most_snapshots(level: FeatureLevel) -> u64 {
+    if level >= FeatureLevel::PER_VM_JOBS { weft_types::limits::MAX_SNAPSHOTS } else { 4096 }
+}
+
 /// The text that an event has in the state: `what` in the words of that feature level.
 pub(crate) fn event_text(level: FeatureLevel, kind: EventKind, what: String) -> String {
     let (ending, earlier_ending) = match kind {

@@ -42,6 +42,13 @@ impl Source {
             Self::Node(directory) => Admin::connect_as(&load(directory)?.0, PATIENCE),
         }
     }
+
+    pub(crate) fn identity(&self) -> Outcome<Identity> {
+        match self {
+            Self::Identity(directory) => Identity::load(directory).map_err(|why| Failure::failed(why.to_string())),
+            Self::Node(directory) => Ok(load(directory)?.0),
+        }
+    }
 }
 
 pub struct Access {

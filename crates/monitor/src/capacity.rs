@@ -2,10 +2,11 @@
 //!
 //! The figure is the one that `df` shows on a mount: it follows from the disks that hold the volume's replicas, and from its quota.
 
-use crate::history::{Forecast, Gauge};
+use crate::history::{Files, Forecast, Gauge};
 use crate::memory::Memory;
 use crate::replacement::short_id;
 use serde::Serialize;
+use std::path::Path;
 use weft_client::VolumeRoom;
 use weft_health::Observation;
 use weft_types::DiskId;
@@ -15,16 +16,16 @@ use weft_types::quota::Quota;
 #[derive(Serialize)]
 pub struct Capacity {
     /// Of data, not of replicas.
-    fits_bytes: u64,
+    pub fits_bytes: u64,
     /// The same without the quota. Writes into the holes of a sparse image count only against this.
     disks_fit_bytes: u64,
     /// `quota` or `disk`.
-    limited_by: &'static str,
+    pub limited_by: &'static str,
     /// The disk that the volume's writes fill first.
-    first_full_disk: String,
+    pub first_full_disk: String,
     /// Less may fit: a disk of the volume does not report, or the quota is still being counted.
-    at_most: bool,
-    forecast: Forecast,
+    pub at_most: bool,
+    pub forecast: Forecast,
 }
 
 struct Limits {
@@ -53,7 +54,17 @@ impl Limits {
 }
 
 impl Capacity {
-    pub fn of(memory: &Memory, observed: &Observation, volume: &VolumeRecord) -> Option<Self> {
+    /// Of each volume, by the history that a monitor keeps in `state_directory`. `None` where it is unknown.
+    #[must_use]
+    pub fn of_all(observed: &Observation, state_directory: &Path) -> Vec<(String, Option<Self>)> {
+        let mut memory = Memory::new(Files::new(state_directory).load(), false);
+        memory.history.follow(observed.status.map.cluster);
+        memory.seen_at = jiff::Timestamp::now().as_second();
+        let volumes = observed.status.map.volumes.iter();
+        volumes.map(|volume| (volume.name.clone(), Self::of(&memory, observed, volume))).collect()
+    }
+
+    pub(crate) fn of(memory: &Memory, observed: &Observation, volume: &VolumeRecord) -> Option<Self> {
         let (limits, map) = (Limits::of(observed, volume, memory.is_client)?, &observed.status.map);
         let groups: Vec<_> = map.pgs.iter().filter(|group| group.pg.volume == volume.id).collect();
         let disks = map.disks.iter().filter(|disk| groups.iter().any(|group| group.member(disk.id).is_some()));

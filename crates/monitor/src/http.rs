@@ -8,6 +8,8 @@ use crate::images::Images;
 use crate::memory::Memory;
 use crate::metrics::{self, FileNames};
 use crate::picture::{Day, Picture};
+use crate::vms::Surveyor;
+use crate::vms::views::View;
 use base64::Engine as _;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -38,20 +40,31 @@ const SCRIPT: &str = concat!(
     include_str!("page/table.js"),
     include_str!("page/chart.js"),
     include_str!("page/sections.js"),
+    include_str!("page/vms.js"),
     include_str!("page/page.js"),
 );
 
 struct Door {
     memory: Arc<Mutex<Memory>>,
     images: Images,
+    vms: Surveyor,
     /// Its hash: comparing that takes as long whatever is wrong.
     password: Option<blake3::Hash>,
 }
 
 /// For ever, unless something fails.
-pub fn serve(listener: TcpListener, memory: &Arc<Mutex<Memory>>, images: Images, password: Option<String>) {
-    let door =
-        Arc::new(Door { memory: Arc::clone(memory), images, password: password.map(|p| blake3::hash(p.as_bytes())) });
+pub fn serve(
+    listener: TcpListener,
+    memory: &Arc<Mutex<Memory>>,
+    (images, vms): (Images, Surveyor),
+    password: Option<String>,
+) {
+    let door = Arc::new(Door {
+        memory: Arc::clone(memory),
+        images,
+        vms,
+        password: password.map(|p| blake3::hash(p.as_bytes())),
+    });
     let served = listener.set_nonblocking(true).and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(accept(listener, door))
@@ -139,13 +152,19 @@ impl Door {
             "/status.json" => self.look(|memory| json(&Picture::of(memory))),
             "/history.json" => self.look(|memory| json(&Day::of(memory))),
             "/images.json" => json(&*self.images.latest()),
+            "/vms.json" => {
+                self.vms.want();
+                let mut query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+                let only = query.find_map(|(key, value)| (key == "vm").then_some(value));
+                self.look(|memory| json(&View::of(memory, only.as_deref())))
+            }
             "/metrics" => {
                 let format = Format::accepted_by(header(header::ACCEPT));
                 self.look(|memory| told_as(format.content_type(), metrics::text(memory, format, file_names)))
             }
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "there are /, /health, /metrics, /status.json, /images.json and /history.json\n",
+                "there are /, /health, /metrics, /status.json, /vms.json, /images.json and /history.json\n",
             ),
         }
     }

@@ -13,6 +13,7 @@
 //! | `capacity` | how much fits into a volume, and when it will be full |
 //! | `replacement` | which disks to replace, and the command for it |
 //! | `images` | the list of images, with their hosts, snapshots and backups |
+//! | `vms` | the list of VMs, and the view of one |
 //! | `local_mounts` | how long the requests of this machine's mounts take |
 //! | `alarms` | what began and what ended, told once |
 //! | `hooks` | the threads that deliver alarms |
@@ -43,10 +44,13 @@ mod picture;
 mod receiver;
 mod replacement;
 mod spool;
+mod vms;
 mod watch;
 
 pub use access::Access;
+pub use capacity::Capacity;
 pub use endpoint::Endpoint;
+pub use history::Forecast;
 pub use hooks::Hooks;
 pub use local_mounts::print_mount_statistics;
 pub use receiver::WEBHOOK_VARIABLE;

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_health::events::{Happened, listed, told_once};
-use weft_health::{Busy, Finding, Observation, Severity, Verdict, busiest};
+use weft_health::vms::{Io, io_by_vm};
+use weft_health::{Busy, Finding, Observation, Severity, Verdict, activity, add_limits};
 use weft_proto::admin::{AdminReply, AdminRequest, NodeReport, WorkReport};
 use weft_types::map::NodeRecord;
 use weft_types::{DiskId, NodeId};
@@ -21,14 +22,16 @@ const MOST_POINTS: usize = 1800;
 const CURRENT_FOR: Duration = Duration::from_secs(30);
 const MOST_BUSY: usize = 20;
 const MOST_EVENTS: usize = 50;
-/// Among so many of the latest: what happens to each group of a volume is one line.
-const LATEST_EVENTS: u32 = 300;
+/// Among so many of the latest: what happens to each group of a volume is one line, and so are the backups of 500 VMs.
+const LATEST_EVENTS: u32 = 800;
 
 /// All that one look has found.
 pub struct Seen {
     pub observed: Observation,
     pub verdict: Verdict,
     pub busy: Vec<Busy>,
+    /// Of the VMs that have some. `None` when it is unknown.
+    pub vm_io: Option<BTreeMap<String, Io>>,
     pub work: Vec<(NodeId, WorkReport)>,
     /// The latest first.
     pub events: Vec<Happened>,
@@ -38,8 +41,14 @@ impl Seen {
     /// Whatever is not answered is left out.
     pub fn of(admin: &Admin, observed: Observation, verdict: Verdict) -> Self {
         let (mut busy, mut events, mut work) = (Vec::new(), Vec::new(), Vec::new());
+        let mut vm_io = None;
         if observed.status.leader.is_some() {
-            busy = busiest(admin, MOST_BUSY).unwrap_or_default();
+            let volumes = &observed.status.map.volumes;
+            if let Ok(all) = activity(admin, volumes) {
+                vm_io = Some(io_by_vm(&all));
+                busy = all.into_iter().take(MOST_BUSY).collect();
+                add_limits(admin, volumes, &mut busy);
+            }
             let latest = AdminRequest::Events { after: 0, max: LATEST_EVENTS };
             if let Ok(Ok(all)) = admin.ask(latest, "list the events").map(listed) {
                 events = told_once(&all).into_iter().rev().take(MOST_EVENTS).collect();
@@ -52,7 +61,7 @@ impl Seen {
                 work.extend(reports.into_iter().map(|report| (answer.node, report)));
             }
         }
-        Self { observed, verdict, busy, work, events }
+        Self { observed, verdict, busy, vm_io, work, events }
     }
 }
 
@@ -82,6 +91,7 @@ pub struct Memory {
     pub points: VecDeque<Point>,
     pub mounts_here: Vec<LocalMount>,
     pub history: History,
+    pub vms: crate::vms::Survey,
     /// Whether the monitor has only a client's identity.
     pub is_client: bool,
     /// Where each disk was when its node last reported it.
@@ -114,6 +124,7 @@ impl Memory {
                 self.note_paths(&seen.observed);
                 self.history.follow(seen.observed.status.map.cluster);
                 self.history.space.note(now, crate::capacity::gauges(&seen.observed, self.is_client));
+                self.history.vms.note(now, self.vms.measured(seen.vm_io.as_ref(), now));
                 (self.seen, self.seen_at, self.silence) = (Some(seen), now, None);
             }
             Err(why) => self.silence = Some(why),

@@ -1,12 +1,13 @@
 //! What Prometheus reads. docs/MONITORING.md lists all of it.
 //!
 //! Names and units follow the conventions of Prometheus: base units, `_total` for what only grows. Labels are names of nodes, disks, volumes
-//! and schedules; nothing whose number grows with use, such as images. Prometheus takes each value for the present, so what is unknown has none.
+//! and schedules, and a bounded number of VMs; never images. Prometheus takes each value for the present, so what is unknown has none.
 
 use crate::exposition::{self, Format, Labels, Metric, Value};
 use crate::hooks::Deliveries;
 use crate::memory::{Memory, Seen};
 use std::collections::BTreeMap;
+use weft_health::vms::{Io, Space};
 use weft_health::{Backups, ClassSpace, Finding, Observation, ServiceState, Severity, known_state, space_by_class};
 use weft_node::full_directory;
 use weft_proto::admin::{DiskReport, SessionSummary};
@@ -88,7 +89,8 @@ const HISTOGRAMS_OF_MOUNTS: [(&str, &str, &str); 3] = [
 pub fn text(memory: &Memory, format: Format, file_names: FileNames) -> String {
     let mut metrics = of_monitor(memory);
     metrics.extend(of_mounts(memory));
-    if let Some(Seen { observed, .. }) = memory.current() {
+    if let Some(Seen { observed, vm_io, .. }) = memory.current() {
+        metrics.extend(of_vms(&memory.vms.each(vm_io.as_ref(), memory.seen_at).collect::<Vec<_>>()));
         metrics.extend(of_nodes(observed));
         metrics.extend(of_disks(observed));
         metrics.extend(of_cluster(observed));
@@ -374,6 +376,24 @@ fn of_backups(backups: &Backups) -> [Metric; 8] {
             "Time since the beginning of the last full verification of the backups",
             backups.backups.iter().filter_map(|one| Some((of_backup(one), one.verified_age_seconds? as f64))),
         ),
+    ]
+}
+
+fn of_vms(vms: &[(&str, Option<Io>, Option<Space>)]) -> [Metric; 7] {
+    let io = |name, help, value: fn(Io) -> f64| {
+        gauges(name, help, vms.iter().filter_map(|(vm, io, _)| Some((label("path", vm), value((*io)?)))))
+    };
+    let space = |name, help, value: fn(Space) -> u64| {
+        gauges(name, help, vms.iter().filter_map(|(vm, _, space)| Some((label("path", vm), value((*space)?) as f64))))
+    };
+    [
+        io("weft_vm_reads_per_second", "Reads of a VM's disks through mounts", |io| io.reads_per_second),
+        io("weft_vm_writes_per_second", "Writes to a VM's disks through mounts", |io| io.writes_per_second),
+        io("weft_vm_read_bytes_per_second", "Bytes of these reads", |io| io.read_bytes_per_second as f64),
+        io("weft_vm_written_bytes_per_second", "Bytes of these writes", |io| io.written_bytes_per_second as f64),
+        space("weft_vm_own_bytes", "Estimated space of a VM on each replica", |space| space.own_bytes),
+        space("weft_vm_snapshots_bytes", "Estimated space that its snapshots hold", |space| space.snapshots_bytes),
+        space("weft_vm_shared_bytes", "Space that it shares with a template or another VM", |space| space.shared_bytes),
     ]
 }
 

@@ -290,7 +290,7 @@ impl<'m> Picture<'m> {
             .mounts
             .iter()
             .filter(|mount| !weft_types::SessionKind::is_of_gateway(&mount.mount_point))
-            .filter(|mount| !mount.mount_point.starts_with("weft ha"))
+            .filter(|mount| !mount.mount_point.starts_with("weft ha") && mount.mount_point != crate::vms::PROGRAM)
             .map(|mount| Mount {
                 volume: map.volumes.iter().find(|v| v.id == mount.volume).map_or("?", |volume| volume.name.as_str()),
                 host: &mount.host,

@@ -7,6 +7,7 @@ use crate::history::Files;
 use crate::hooks::Hooks;
 use crate::images::Images;
 use crate::memory::{Memory, Seen};
+use crate::vms::Surveyor;
 use crate::{http, local_mounts};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -51,9 +52,11 @@ impl Monitor {
             start("weft-history").spawn(move || files.keep(&seen)).doing("start a thread")?;
         }
         let images = Images::start(access.source.clone(), Arc::clone(&memory)).doing("start a thread")?;
+        let vms = Surveyor::start(access.source.clone(), Arc::clone(&memory)).doing("start a thread")?;
         let seen = Arc::clone(&memory);
-        let http =
-            start("weft-http").spawn(move || http::serve(listener, &seen, images, password)).doing("start a thread")?;
+        let http = start("weft-http")
+            .spawn(move || http::serve(listener, &seen, (images, vms), password))
+            .doing("start a thread")?;
         let seen = Arc::clone(&memory);
         start("weft-mounts").spawn(move || local_mounts::watch(&seen)).doing("start a thread")?;
         Ok(Self { access, hooks, memory, address, http })

@@ -289,6 +289,10 @@ impl ControlRequest {
                 | AdminRequest::ContestedImages
                 | AdminRequest::MeasureDisk { .. },
             ) => FeatureLevel::SAFE_DEFAULTS,
+            Self::Mutate {
+                mutation: Mutation::Snapshots(crate::snapshots::SnapshotChange::Event { kind, .. }),
+                ..
+            } if !kind.is_known_at(FeatureLevel::OLDEST_PEER) => FeatureLevel::PER_VM_JOBS,
             _ => FeatureLevel::OLDEST_PEER,
         }
     }

@@ -19,6 +19,15 @@ pub struct Listing {
     pub unconfirmed: Vec<Summary>,
 }
 
+impl Listing {
+    /// Leaves only the backups from before this time.
+    pub fn keep_before(&mut self, end: jiff::Timestamp) {
+        self.backups.retain(|backup| backup.taken.seconds < end.as_second());
+        self.unconfirmed.retain(|backup| backup.taken.seconds < end.as_second());
+        self.unreadable.retain(|id| id.milliseconds.cast_signed() < end.as_millisecond());
+    }
+}
+
 pub(crate) struct Census {
     pub manifests: BTreeSet<BackupId>,
     pub intents: BTreeSet<BackupId>,

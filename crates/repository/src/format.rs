@@ -57,8 +57,9 @@ impl BackupId {
         SnapshotId(self.as_mark() << 64 | random.0 & u64::MAX as u128)
     }
 
-    pub(crate) const fn is_marked_in(self, snapshot: SnapshotId) -> bool {
-        snapshot.0 >> 64 == self.as_mark()
+    /// All ids that [`Self::mark`] can give.
+    pub(crate) const fn marked(self) -> std::ops::RangeInclusive<SnapshotId> {
+        self.mark(SnapshotId(0))..=self.mark(SnapshotId(u128::MAX))
     }
 
     const fn as_mark(self) -> u128 {

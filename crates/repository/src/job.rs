@@ -12,11 +12,12 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
 use weft_backup::backups::Backup;
 use weft_backup::freeze::{GuestStates, Guests};
 use weft_backup::reader::Reader;
 use weft_backup::{Interval, TimeOfDay, TreePath, snapshots};
-use weft_volume::{Snapshot, SnapshotId, Volume};
+use weft_volume::{EventKind, Snapshot, SnapshotId, Volume};
 
 pub struct Job<'a> {
     pub repository: &'a Repository,
@@ -105,9 +106,28 @@ impl Job<'_> {
         {
             bases.reverse();
         }
+        if bases.is_empty() && self.status().await?.last_seconds.is_none() {
+            self.protect_predecessor(&origin).await?;
+        }
         let author = if self.unless_within.is_some() { Author::Schedule } else { Author::Hand };
         made.push(self.back_up((&origin, author), &snapshot, bases.into_iter().next(), &bad_packs).await?);
         Ok(made)
+    }
+
+    /// Protects the last backup of a deleted VM whose name a new VM has taken. The new VM's retention would prune it otherwise.
+    async fn protect_predecessor(&self, origin: &Origin) -> Result {
+        let Some(last) = self.repository.list_of(origin).await?.pop() else { return Ok(()) };
+        let created = match self.volume.metadata(&origin.path).await {
+            // A snapshot can be backed up after its path was deleted.
+            Err(weft_volume::Error::NotFound | weft_volume::Error::NotDirectory) => return Ok(()),
+            top => top.map_err(|cause| weft_backup::Error::of(cause, format!("find {}", origin.path)))?.created,
+        };
+        let taken = Duration::new(last.taken.seconds.unsigned_abs(), last.taken.nanoseconds);
+        if created.duration_since(UNIX_EPOCH).is_ok_and(|created| created > taken) {
+            self.repository.protect(last.id, true).await
+        } else {
+            Ok(())
+        }
     }
 
     async fn changed_bytes(&self, snapshot: &Snapshot, base: &Snapshot) -> Result<u64> {
@@ -206,6 +226,8 @@ impl Job<'_> {
             backup.unreadable = summary.lack();
         };
         self.backup.update(volume, made).await?;
+        let what = format!("{} was backed up to {} as {}", origin.path, self.backup.repository, summary.id.short());
+        weft_backup::record_event(volume, EventKind::BackupMade, &what).await;
         self.backup.keep_only(volume, Some(snapshot)).await.map_err(Error::from).map(|()| summary)
     }
 }

@@ -8,19 +8,24 @@ use crate::format::{BackupId, Blob, Manifest, Name, PAGE_SPAN_BYTES, PackId, Pag
 use crate::keys;
 use crate::repository::Repository;
 use crate::upload::{Progress, aside};
+use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Semaphore, mpsc};
 use weft_backup::reader::Position;
-use weft_backup::record::{Contents, Entry, MAX_DATA_BYTES, Named};
-use weft_backup::{Header, Record, TreePath};
+use weft_backup::record::{Contents, Entry, MAX_DATA_BYTES, Named, Sharing};
+use weft_backup::{Header, LEAST_SHARED_BYTES, Record, TreePath};
 use weft_types::BLOCK_SIZE;
 
+const SAMPLES: usize = 16;
+/// Pages whose segments a forecast keeps in memory.
+const PAGES_COMPARED: u64 = 256;
 const PAGES_AT_ONCE: usize = 8;
 /// So many segments are fetched and put in order together: 16 MiB.
 const SEGMENTS_PER_WINDOW: usize = 256;
@@ -52,6 +57,8 @@ pub struct Restore<'a> {
     /// With this it goes on past lost data.
     pub losses: Option<&'a Losses>,
     pub progress: &'a Progress,
+    /// For a volume, where a file can share its data with a relative.
+    pub sends_samples: bool,
 }
 
 /// A segment is larger than a block, and the holes around sparse data must not take space in the volume.
@@ -82,6 +89,14 @@ impl Restore<'_> {
         put(Record::Begin(Header { snapshot, taken, path: path.clone(), base: None })).await?;
         let mut done_bytes = 0;
         for (record, name) in names {
+            if let Record::Entry(Entry {
+                path, contents: Contents::File { size_bytes: LEAST_SHARED_BYTES.., .. }, ..
+            }) = &record
+                && self.sends_samples
+                && self.start_in(path) == Some(0)
+            {
+                put(Record::Sharing(Sharing::Samples(self.samples(name).await?))).await?;
+            }
             put(record.clone()).await?;
             if let Record::Entry(Entry { path, contents: Contents::File { size_bytes, .. }, .. }) = &record {
                 let put_data = async |offset, bytes: Vec<u8>| {
@@ -95,12 +110,36 @@ impl Restore<'_> {
         put(Record::End).await
     }
 
-    /// At most so much space the records take. It reads the list of each file's segments.
+    /// Blocks that are spread over a file's data. The restore itself reports those that are lost.
+    async fn samples(&self, name: &Name) -> Result<Vec<(u64, Bytes)>> {
+        let spread = |count: usize, wanted: usize| count.div_ceil(wanted).max(1);
+        let pages = name.pages.values().step_by(spread(name.pages.len(), SAMPLES));
+        let (per_page, mut chosen) = (SAMPLES / pages.len().max(1), Page::new());
+        for page in join_all(pages.map(|page| self.repository.read_page(page.blob))).await.into_iter().flatten() {
+            let step = spread(page.len(), per_page);
+            chosen.extend(page.into_iter().skip(step / 2).step_by(step));
+        }
+        let segments = self.repository.fetch(&chosen, &Semaphore::new(SAMPLES), &Progress::default()).await?;
+        let block_of = |(index, bytes): (u64, Result<Vec<u8>>)| {
+            let bytes = bytes.ok()?;
+            let start = without_outer_zeros(&bytes).start;
+            Some((
+                index * SEGMENT_BYTES + start as u64,
+                Bytes::copy_from_slice(bytes[start..].chunks(BLOCK_SIZE).next()?),
+            ))
+        };
+        Ok(segments.into_iter().filter_map(block_of).collect())
+    }
+
+    /// An estimate of the space that the records take, where clones share their segments. It reads the list of each file's segments.
     ///
     /// # Errors
     /// When the backup cannot be read.
     pub async fn data_bytes(&self) -> Result<u64> {
-        let (manifest, mut segments) = (self.repository.manifest(self.backup).await?, 0);
+        let (manifest, mut segments) = (self.repository.manifest(self.backup).await?, 0_u64);
+        // Which segments are shared is counted on a part of them, so that memory stays bounded.
+        let stride = (manifest.pages().count() as u64).div_ceil(PAGES_COMPARED).max(1);
+        let (mut compared, mut distinct) = (0_u64, BTreeSet::new());
         for (record, name) in select(&manifest, self.path)? {
             let Record::Entry(Entry { path, .. }) = &record else { continue };
             let start = self.start_in(path).unwrap_or(u64::MAX);
@@ -109,10 +148,16 @@ impl Restore<'_> {
             let mut pages = stream::iter(pages).buffer_unordered(PAGES_AT_ONCE);
             while let Some(page) = pages.next().await {
                 // The restore itself reports a page that is lost.
-                segments += page.unwrap_or_default().keys().filter(|segment| *segment * SEGMENT_BYTES >= start).count();
+                for (index, segment) in page.unwrap_or_default().range(start.div_ceil(SEGMENT_BYTES)..) {
+                    segments += 1;
+                    if index.is_multiple_of(stride) {
+                        compared += 1;
+                        distinct.insert((*index, segment.blob));
+                    }
+                }
             }
         }
-        Ok(segments as u64 * SEGMENT_BYTES)
+        Ok((segments * distinct.len() as u64).checked_div(compared).unwrap_or(segments) * SEGMENT_BYTES)
     }
 
     /// Where the data of a file begin that the receiver lacks. `None` if it has all.

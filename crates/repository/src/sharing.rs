@@ -29,15 +29,24 @@ pub(crate) fn sketch_of(digests: impl IntoIterator<Item = Digest>) -> Option<Ske
         .then(|| lowest.map(|digest| digest.map_or(0, |digest| u16::from_le_bytes([digest[12], digest[13]]))))
 }
 
+/// Which other backups may lend segments.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lenders {
+    /// Those from which snapshots of the volume were restored. A restored file can be a clone of the one that it replaces, and so is not new.
+    Restored,
+    /// Also the newest of each origin, for which all summaries are read.
+    Newest,
+}
+
 #[derive(Default)]
 pub(crate) struct Donors {
     /// By the index of a page in its file, and a place in its sketch with its value.
     pages: HashMap<(u64, u8, u16), Blob>,
     page_count: usize,
     recent: VecDeque<(Blob, Rc<Page>)>,
-    snapshots: Vec<SnapshotId>,
+    snapshots: BTreeSet<SnapshotId>,
     has_parent: bool,
-    has_lenders: bool,
+    lenders: Option<Lenders>,
     /// The packs of other backups that exist, each with a backup that names it.
     pub borrowed: BTreeMap<PackId, (PackSize, BackupId)>,
     /// Those that do not.
@@ -51,7 +60,7 @@ fn keys_of(index: u64, sketch: Sketch) -> impl Iterator<Item = (u64, u8, u16)> {
 impl Donors {
     /// For a volume that has these snapshots.
     pub fn beside(snapshots: &[SnapshotId]) -> Self {
-        Self { snapshots: snapshots.to_vec(), ..Self::default() }
+        Self { snapshots: snapshots.iter().copied().collect(), ..Self::default() }
     }
 
     /// A page of this run.
@@ -76,15 +85,35 @@ impl Donors {
         }
     }
 
-    /// The backups from which snapshots of the volume were restored, and the newest of each origin, as far as a sweep lists them before `run`.
-    pub async fn add_lenders(&mut self, repository: &Repository, run: BackupId, parent: Option<&Manifest>) -> Result {
-        if std::mem::replace(&mut self.has_lenders, true) {
+    fn is_restored(&self, backup: BackupId) -> bool {
+        self.snapshots.range(backup.marked()).next().is_some()
+    }
+
+    /// Whether the pack's lender is a backup from which a snapshot of the volume was restored.
+    pub fn is_of_restored(&self, pack: PackId) -> bool {
+        self.borrowed.get(&pack).is_some_and(|(_, lender)| self.is_restored(*lender))
+    }
+
+    /// Adds those that a sweep lists before `run`.
+    pub async fn add_lenders(
+        &mut self,
+        repository: &Repository,
+        run: BackupId,
+        parent: Option<&Manifest>,
+        wanted: Lenders,
+    ) -> Result {
+        if self.lenders >= Some(wanted) {
             return Ok(());
         }
-        let backups = repository.list_where(|id| id.milliseconds < run.milliseconds).await?.backups;
+        let has_restored = self.lenders.replace(wanted).is_some();
+        let is_restored = |id| self.is_restored(id);
+        let is_wanted =
+            |id: &BackupId| id.milliseconds < run.milliseconds && (wanted == Lenders::Newest || is_restored(*id));
+        let backups = repository.list_where(is_wanted).await?.backups;
         let newest: BTreeMap<_, &Summary> = backups.iter().map(|backup| (&backup.origin, backup)).collect();
-        let is_restored = |backup: &&Summary| self.snapshots.iter().any(|snapshot| backup.id.is_marked_in(*snapshot));
-        let lenders: Vec<&Summary> = backups.iter().rev().filter(is_restored).chain(newest.into_values()).collect();
+        let restored = backups.iter().rev().filter(|backup| !has_restored && is_restored(backup.id));
+        let lenders: Vec<&Summary> =
+            restored.chain(newest.into_values().filter(|backup| !is_restored(backup.id))).collect();
         for lender in lenders.into_iter().filter(|lender| parent.is_none_or(|parent| parent.summary.id != lender.id)) {
             if self.page_count >= MOST_PAGES {
                 break;

@@ -13,7 +13,7 @@ use crate::keys::{self, RepositoryKey};
 use crate::mutants::{Mutant, planted};
 use crate::packs::{Packer, Uploaded};
 use crate::repository::Repository;
-use crate::sharing::{Donors, sketch_of};
+use crate::sharing::{Donors, Lenders, sketch_of};
 use crate::usage::Usage;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -220,9 +220,8 @@ impl<'a> Upload<'a> {
         self.share(file, &mut fresh, &earlier, &mut page);
         let sketch = sketch_of(page.values().filter_map(|kept| kept.digest).chain(fresh.iter().map(|new| new.digest)));
         if let Some(sketch) = sketch.filter(|_| !fresh.is_empty() && (fresh.len() >= page.len() || !moved.is_empty())) {
-            if file.is_new {
-                self.donors.add_lenders(self.repository, self.run, self.parent).await?;
-            }
+            let lenders = if file.is_new { Lenders::Newest } else { Lenders::Restored };
+            self.donors.add_lenders(self.repository, self.run, self.parent, lenders).await?;
             self.parent.iter().for_each(|parent| self.donors.add_parent(parent));
             for donor in self.donors.like(self.repository, index, sketch, known.map(|known| known.blob)).await? {
                 self.share(file, &mut fresh, &donor, &mut page);
@@ -285,7 +284,8 @@ impl<'a> Upload<'a> {
     /// Puts those into the page that the donor has already.
     fn share(&self, file: &File<'_>, fresh: &mut Vec<Fresh>, donor: &Page, page: &mut Page) {
         let is_usable = |blob: Blob| {
-            let is_left = self.is_retired(blob) && !(file.is_new && self.retired.sparse.contains(&blob.pack));
+            let is_in_use_again = file.is_new || self.donors.is_of_restored(blob.pack);
+            let is_left = self.is_retired(blob) && !(is_in_use_again && self.retired.sparse.contains(&blob.pack));
             planted(Mutant::ShareBadPack) || !(is_left || self.donors.absent.contains(&blob.pack))
         };
         fresh.retain(|new| {

@@ -141,6 +141,8 @@ pub enum EventKind {
     TrashPurged,
     /// A command has begun to destroy what it has announced, or has failed in that.
     Destruction,
+    BackupMade,
+    BackupRestored,
 }
 
 impl EventKind {
@@ -190,6 +192,8 @@ impl EventKind {
             | Self::QuarantineSwitched
             | Self::FileUndeleted
             | Self::Destruction
+            | Self::BackupMade
+            | Self::BackupRestored
             | Self::VmChanged
             | Self::ServiceChanged
             | Self::FeatureLevelRaised
@@ -245,8 +249,8 @@ impl EventKind {
 
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
-    pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
-        (self as u8) <= Self::TrashPurged as u8 || features >= crate::FeatureLevel::SAFE_DEFAULTS
+    pub const fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        (self as u8) <= Self::TrashPurged as u8 || features.0 >= crate::FeatureLevel::SAFE_DEFAULTS.0
     }
 
     /// Whether the event is about one placement group. A failure causes such an event in many groups at once.

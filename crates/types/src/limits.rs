@@ -310,7 +310,7 @@ pub const MAX_PATH_TOLD_BYTES: usize = 1024;
 pub const MAX_LAYERS: usize = 128;
 /// A file at that limit can still be flattened, which takes another layer for each attempt until that is folded.
 pub const MAX_LAYERS_WHILE_FLATTENED: usize = MAX_LAYERS + 4;
-/// Records of the schedules, replications and backups of one volume: four for each of its snapshots.
+/// Records of the schedules, replications and backups of one volume: 32 for each of 500 VMs.
 pub const MAX_JOB_SETTINGS: u64 = 16_384;
 /// Their names and values together.
 pub const MAX_JOB_SETTINGS_BYTES: u64 = 16 << 20;
@@ -320,8 +320,8 @@ pub const LIMIT_WARNING_PERCENT: u64 = 80;
 pub const MAX_SNAPSHOT_NAMES: usize = 2048;
 /// Extended attributes that this command copies.
 pub const MAX_SNAPSHOT_XATTR_BYTES: u64 = 4 << 20;
-/// Snapshots of one volume: fifty VMs with eighty each.
-pub const MAX_SNAPSHOTS: u64 = 4096;
+/// Snapshots of one volume: 500 VMs with 65 each.
+pub const MAX_SNAPSHOTS: u64 = 32_768;
 /// Snapshots in one answer, which has to fit a frame with the longest paths.
 pub const SNAPSHOTS_PAGE: usize = 256;
 /// A snapshot's name, and the name of somebody for whom it is kept.

@@ -49,7 +49,8 @@ pub use session::MAX_REQUEST_BYTES;
 pub use volume::Volume;
 
 pub use weft_client::{
-    Access, Change, Compression, ConnectError, ListedFile, MemoryLimit, ObjectSpace, Sealed, VolumeSpace,
+    Access, Change, Compression, ConnectError, FileLineage, LayeredFile, ListedFile, MemoryLimit, ObjectSpace, Sealed,
+    VolumeSpace,
 };
 pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, Writer, XattrMode};
 pub use weft_proto::snapshots::{

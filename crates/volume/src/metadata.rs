@@ -15,6 +15,7 @@ pub struct Metadata {
     pub user: u32,
     pub group: u32,
     pub modified: SystemTime,
+    pub created: SystemTime,
 }
 
 impl From<Attributes> for Metadata {
@@ -27,6 +28,7 @@ impl From<Attributes> for Metadata {
             user: attributes.uid,
             group: attributes.gid,
             modified: system_time(attributes.modified),
+            created: system_time(attributes.created),
         }
     }
 }

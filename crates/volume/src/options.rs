@@ -3,7 +3,7 @@
 use crate::volume::Volume;
 use std::path::Path;
 use std::time::Duration;
-use weft_client::{Client, Compression, ConnectError, ConnectOptions, MemoryLimit};
+use weft_client::{Client, Compression, ConnectError, ConnectOptions, Identity, MemoryLimit};
 
 /// How long a request waits for an answer unless something else is asked for. A node that dies is replaced in a few seconds.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
@@ -64,5 +64,16 @@ impl Options {
         let memory = self.connect.memory;
         let volume = volume.to_owned();
         Volume::start(memory, move || async move { Client::connect(&self.connect, &volume, &self.program).await }).await
+    }
+
+    /// Opens a short session with an identity that its owner renews, instead of the one in the directory.
+    ///
+    /// # Errors
+    /// When no node answers, or the volume does not exist.
+    pub async fn connect_as(mut self, identity: Identity, volume: &str) -> Result<Volume, ConnectError> {
+        let (memory, volume) = (self.connect.memory, volume.to_owned());
+        self.connect.is_long_lived = false;
+        let connect = move || async move { Client::connect_as(&identity, &self.connect, &volume, &self.program).await };
+        Volume::start(memory, connect).await
     }
 }

@@ -5,7 +5,7 @@
 use crate::volume::Volume;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use weft_client::{ListedFile, ObjectSpace};
+use weft_client::{FileLineage, LayeredFile, ListedFile, ObjectSpace};
 use weft_proto::snapshots::Snapshot;
 use weft_types::{ErrorKind, InodeNumber};
 
@@ -43,6 +43,19 @@ impl Volume {
         self.at(top.as_ref(), move |client, top| async move { client.listings().files(top, enters).await }).await
     }
 
+    /// The files below a directory, with the space of each of their layers.
+    ///
+    /// # Errors
+    /// `NotFound`, `TimedOut`.
+    pub async fn layered_files(
+        &self,
+        top: impl AsRef<Path>,
+        enters: impl Fn(&Path) -> bool + Send + 'static,
+    ) -> Result<Vec<(PathBuf, LayeredFile)>, ErrorKind> {
+        self.at(top.as_ref(), move |client, top| async move { client.listings().layered_files(top, enters).await })
+            .await
+    }
+
     /// One file as [`Volume::listed_files`] describes it.
     ///
     /// # Errors
@@ -51,7 +64,7 @@ impl Volume {
         self.at(path.as_ref(), |client, inode| async move { client.listings().file(inode).await }).await
     }
 
-    /// What [`Volume::own_bytes_of_snapshot`] needs, for any number of the snapshots that exist now.
+    /// What [`Volume::own_bytes_of_snapshots`] needs, for any number of the snapshots that exist now.
     ///
     /// # Errors
     /// `TimedOut`.
@@ -59,12 +72,21 @@ impl Volume {
         self.look(|client| async move { client.listings().object_space().await.map(Arc::new) }).await
     }
 
-    /// The sum of [`Volume::own_bytes`] over the files of a snapshot. Files that did not change until the next snapshot cost no request.
+    /// What the deletion of all these snapshots would free. Files that did not change until the next snapshot cost no request.
     ///
     /// # Errors
     /// `TimedOut`.
-    pub async fn own_bytes_of_snapshot(&self, snapshot: &Snapshot, space: &Arc<ObjectSpace>) -> Result<u64, ErrorKind> {
-        let (directory, space) = (snapshot.directory, Arc::clone(space));
-        self.look(move |client| async move { client.listings().own_bytes(directory, &space).await }).await
+    pub async fn own_bytes_of_snapshots(&self, all: &[Snapshot], space: &Arc<ObjectSpace>) -> Result<u64, ErrorKind> {
+        let (directories, space) = (Vec::from_iter(all.iter().map(|one| one.directory)), Arc::clone(space));
+        self.look(move |client| async move { client.listings().own_bytes(&directories, &space).await }).await
+    }
+
+    /// The files of a snapshot, with their layers. One that was deleted has none.
+    ///
+    /// # Errors
+    /// `TimedOut`.
+    pub async fn lineages(&self, snapshot: &Snapshot) -> Result<Vec<(PathBuf, FileLineage)>, ErrorKind> {
+        let directory = snapshot.directory;
+        self.look(move |client| async move { client.listings().lineages(directory).await }).await
     }
 }

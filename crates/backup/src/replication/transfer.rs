@@ -171,12 +171,14 @@ impl Round<'_> {
 
     async fn copy(&self, snapshot: &Snapshot, base: Option<&Snapshot>, from: Option<Checkpoint>) -> Result<Summary> {
         let done = from.as_ref().map(|checkpoint| checkpoint.done.clone());
-        let (here, mut floor) = (self.link.here, Floor::new(self.link.there, Reserve::Keep));
-        floor.check(snapshot.size_bytes, async || data_to_send(here, snapshot, base, done.clone()).await).await?;
+        let (Link { here, there, .. }, mut floor) = (self.link, Floor::new(self.link.there, Reserve::Keep));
+        floor
+            .check(snapshot.size_bytes, async || data_to_send((here, there), snapshot, base, done.clone()).await)
+            .await?;
         let resumable = Resumable { loss_count: self.loss_count().await?, from, has_gaps: Default::default() };
         let limit = RateLimit::new(self.destination.limit_bytes_per_second).after(self.link.compression);
         let (to, records) = tokio::sync::mpsc::channel(QUEUED_RECORDS);
-        let sending = send_from(self.link.here, snapshot, base, done, to);
+        let sending = send_from((here, Some(there)), snapshot, base, done, to);
         match tokio::join!(sending, receive_as(self.staging, records, (limit, floor), Some(resumable))) {
             (Err(cause), Err(Error::BrokenOff)) => Err(cause),
             (_, received) => received,

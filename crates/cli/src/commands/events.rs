@@ -1,14 +1,16 @@
 //! `weft events`: what happened lately, as the nodes noted it.
 
 use super::Context;
+use crate::moment::Moment;
 use crate::output::{Audience, Listing, say};
+use crate::place::Place;
 use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use weft_admin::unexpected;
 use weft_command::{Outcome, units};
 use weft_health::Severity;
-use weft_health::events::{Happened, listed, told_once};
+use weft_health::events::{Happened, is_about, listed, told_once, told_with_each_backup};
 use weft_proto::admin::{AdminRequest, Event};
 use weft_proto::events::TypedEvent;
 use weft_types::{EventKind, NodeId};
@@ -24,6 +26,12 @@ pub struct EventsArguments {
     /// Only events with a number above this one
     #[arg(long, default_value_t = 0)]
     after: u64,
+    /// Only events from this day or time on, in UTC: yesterday, tuesday, 2026-03-01, "2026-03-01 18:00", or an age such as 12h
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    since: Option<Moment>,
+    /// Only events that name this VM or file, or a file in it
+    #[arg(long, value_name = "VOLUME/PATH")]
+    about: Option<std::ffi::OsString>,
 }
 
 /// An event in JSON, where each stands by itself.
@@ -54,10 +62,17 @@ impl<'e> From<&'e TypedEvent> for Shown<'e> {
 /// # Errors
 /// When the cluster does not answer.
 pub fn run(context: Context<'_>, arguments: &EventsArguments) -> Outcome {
+    let about = arguments.about.as_deref().map(Place::parse).transpose()?;
     let admin = context.connect()?;
-    let list = |max| {
-        let reply = admin.ask(AdminRequest::Events { after: arguments.after, max }, "list the events")?;
-        listed(reply).map_err(|other| unexpected(&other))
+    let list = |max: u32| -> Outcome<Vec<TypedEvent>> {
+        let asked = if about.is_some() { ALL } else { max };
+        let reply = admin.ask(AdminRequest::Events { after: arguments.after, max: asked }, "list the events")?;
+        let mut events = listed(reply).map_err(|other| unexpected(&other))?;
+        events.retain(|TypedEvent { event, .. }| {
+            arguments.since.is_none_or(|since| event.at_seconds >= since.start.as_second())
+                && about.as_ref().is_none_or(|place| is_about(&event.what, &place.volume, &place.path))
+        });
+        Ok(events.split_off(events.len().saturating_sub(max as usize)))
     };
     if context.audience == Audience::Program {
         let events = list(arguments.max)?;
@@ -67,8 +82,12 @@ pub fn run(context: Context<'_>, arguments: &EventsArguments) -> Outcome {
     let nodes = admin.status()?.map.nodes;
     let names: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.id, node.name.as_str())).collect();
     // Many of them may be one line.
-    let told = told_once(&list(ALL)?);
+    let tell = if about.is_some() || arguments.since.is_some() { told_with_each_backup } else { told_once };
+    let told = tell(&list(ALL)?);
     let skipped = told.len().saturating_sub(arguments.max as usize);
+    if skipped > 0 && arguments.since.is_some() {
+        eprintln!("weft: {skipped} earlier events of that time are left out: add --max {}", told.len());
+    }
     let mut table = Listing::new(&["time (UTC)", "node", ">number", "", "what"], "no events");
     told.iter().skip(skipped).for_each(|happened| table.row(row(happened, &names)));
     say(&table.finish())

@@ -60,7 +60,7 @@ pub enum ImageCommand {
 
 #[derive(Args)]
 pub struct ImportArguments {
-    /// Local file or block device to read
+    /// Local file or block device to read, `-` for standard input, or `ssh://USER@HOST/PATH`
     source: PathBuf,
     /// Image to create; further disks of an appliance get -2, -3 ... in their names
     #[arg(value_name = "VOLUME/PATH")]
@@ -275,7 +275,7 @@ fn with_volume(identity: &Path, name: &str, work: impl AsyncFnOnce(&Volume) -> O
 }
 
 #[derive(Serialize)]
-struct Copied {
+pub(super) struct Copied {
     image: String,
     format: &'static str,
     size_bytes: u64,
@@ -287,7 +287,7 @@ struct Copied {
 }
 
 impl Copied {
-    fn describe(&self, verb: &str) -> String {
+    pub(super) fn describe(&self, verb: &str) -> String {
         let rate = self.data_bytes as f64 / self.seconds.max(0.001);
         let from = self.member.as_ref().map(|member| format!(" from {member:?}")).unwrap_or_default();
         format!(
@@ -343,7 +343,7 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, mut sou
     }
 }
 
-async fn import_disk(
+pub(super) async fn import_disk(
     (file, floor): (File, &mut Floor),
     path: &ImagePath,
     mut source: Source,

@@ -53,12 +53,12 @@ pub struct DeleteArguments {
     consent: Consent,
 }
 
-async fn use_of(file: &File, image: &str) -> Outcome<Option<Use>> {
+pub(super) async fn use_of(file: &File, image: &str) -> Outcome<Option<Use>> {
     weft_image::use_of(file).await.doing(format!("check whether {image} is in use"))
 }
 
 /// `service` is one whose client may be the user.
-fn in_use(image: &str, how: Use, what: &str, service: Option<&str>) -> Failure {
+pub(super) fn in_use(image: &str, how: Use, what: &str, service: Option<&str>) -> Failure {
     let role = match (how, service) {
         (Use::OpenForWriting(Writer { host, mount_point, .. }), _) => {
             return Failure::input(format!(

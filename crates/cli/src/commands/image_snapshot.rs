@@ -94,7 +94,7 @@ pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
     })
 }
 
-fn place_of_clone(source: &Place, typed: &OsStr) -> Outcome<Place> {
+pub(super) fn place_of_clone(source: &Place, typed: &OsStr) -> Outcome<Place> {
     let clone = Place::parse(typed)?;
     if source.volume != clone.volume {
         return Err(Failure::input(
@@ -104,7 +104,7 @@ fn place_of_clone(source: &Place, typed: &OsStr) -> Outcome<Place> {
     check_place_of_clone(source, &clone).map(|()| clone)
 }
 
-fn check_place_of_clone(source: &Place, clone: &Place) -> Outcome {
+pub(super) fn check_place_of_clone(source: &Place, clone: &Place) -> Outcome {
     if clone.path.is_root() || clone.path.is_reserved() || clone.path.is_within(&source.path) {
         return Err(Failure::input(format!(
             "a clone cannot be at {clone}: name a new path outside of its source and of snapshots"

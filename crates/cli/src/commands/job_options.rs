@@ -2,8 +2,10 @@
 
 use super::Context;
 use super::schedule::parse_limit;
+use crate::place::Place;
 use std::fmt::Display;
 use std::num::NonZeroU64;
+use weft_backup::pattern::Origin;
 use weft_backup::{Interval, TimeOfDay};
 use weft_command::{Failure, Outcome};
 
@@ -24,6 +26,10 @@ pub struct At {
 }
 
 impl At {
+    pub const fn is_given(&self) -> bool {
+        self.at.is_some()
+    }
+
     /// # Errors
     /// When the time does not go with the interval.
     pub fn over(&self, stored: Option<&TimeOfDay>, every: Interval) -> Outcome<Option<TimeOfDay>> {
@@ -47,6 +53,10 @@ pub struct Freeze {
 }
 
 impl Freeze {
+    pub const fn is_given(&self) -> bool {
+        self.freeze || self.no_freeze
+    }
+
     pub const fn over(&self, stored: bool) -> bool {
         (stored || self.freeze) && !self.no_freeze
     }
@@ -60,6 +70,10 @@ pub struct Limit {
 }
 
 impl Limit {
+    pub const fn is_given(&self) -> bool {
+        self.limit.is_some()
+    }
+
     pub fn over(&self, stored: Option<NonZeroU64>) -> Option<NonZeroU64> {
         self.limit.as_ref().map_or(stored, |given| given.0)
     }
@@ -78,5 +92,18 @@ pub fn record_retention<R: PartialEq + Display>(context: Context<'_>, of: &str, 
             context,
             &format!("keeps {after} instead of {before} of {of}, and has the others deleted"),
         );
+    }
+}
+
+/// The subject of a sentence about a job.
+pub fn subject(place: &Place) -> String {
+    if place.path.is_pattern() { format!("each VM in {place}, now and later,") } else { place.to_string() }
+}
+
+/// What becomes of a VM below a pattern when its job is removed. `rejoin` is the command that sets the job.
+pub fn after_removal(origin: Origin, rejoin: &str) -> String {
+    match origin {
+        Origin::Own => "\nit now follows its pattern; repeat the command to take it out of that".to_owned(),
+        Origin::Inherited => format!("\nits pattern leaves it out, until you type `{rejoin}`"),
     }
 }

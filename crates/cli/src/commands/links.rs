@@ -37,6 +37,10 @@ pub async fn among(volume: &Volume, typed: &Place, mut stored: impl Iterator<Ite
 
 /// Warns of each file at or below `path` whose data lie outside of it. `consequence` completes "FILE is a symbolic link to TARGET, which ...".
 pub async fn warn_of_outside(volume: &Volume, path: &TreePath, consequence: &str) {
+    // The runs of a pattern warn of each VM.
+    if path.is_pattern() {
+        return;
+    }
     match References::below(volume, path).await {
         Ok(references) => {
             let outside = references.outside_snapshot();

@@ -53,8 +53,10 @@ pub mod snapshot;
 mod survivor;
 pub mod token;
 pub mod top;
+pub mod vm;
 pub mod volume;
 mod volume_policy;
+mod volume_space;
 mod volume_trash;
 
 pub use crate::consent::{Consent, Decision};

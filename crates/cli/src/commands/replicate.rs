@@ -1,6 +1,10 @@
 //! `weft replicate`: a copy at a second site, and the way there and back.
 
-use super::job_options::{At, Freeze, Limit, record_retention};
+mod patterns;
+
+pub use patterns::end_receiving;
+
+use super::job_options::{At, Freeze, Limit, after_removal, record_retention, subject};
 use super::schedule::{parse_interval, show_interval, show_times};
 use super::snapshot::{Replacing, line_of_kept};
 use super::{Consent, Context, Decision, dry_run, links};
@@ -15,6 +19,7 @@ use serde_json::json;
 use std::ffi::OsString;
 
 use std::path::PathBuf;
+use weft_backup::pattern::{Job, Origin};
 use weft_backup::replication::{Destination, Link, Replication, Role, Status, When};
 use weft_backup::status::Stored;
 use weft_backup::{Error, Interval, Retention, Summary};
@@ -44,7 +49,7 @@ pub enum ReplicateCommand {
     },
     /// On the receiving side: make the newest copy the live files, and stop receiving
     Promote {
-        /// A volume, or a directory or file in it
+        /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
         #[command(flatten)]
@@ -52,7 +57,7 @@ pub enum ReplicateCommand {
     },
     /// End a replication on this side; its snapshots stay
     Remove {
-        /// A volume, or a directory or file in it
+        /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
         #[command(flatten)]
@@ -62,7 +67,7 @@ pub enum ReplicateCommand {
 
 #[derive(Args)]
 pub struct AddArguments {
-    /// A volume, or a directory or file in it
+    /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
     /// Directory with an identity of the other cluster; required at first
@@ -86,6 +91,20 @@ pub struct AddArguments {
 }
 
 impl AddArguments {
+    fn has_options(&self) -> bool {
+        let Self { place: _, to, to_volume, every, at, keep, limit, freeze } = self;
+        [
+            to.is_some(),
+            to_volume.is_some(),
+            every.is_some(),
+            at.is_given(),
+            keep.is_some(),
+            limit.is_given(),
+            freeze.is_given(),
+        ]
+        .contains(&true)
+    }
+
     /// `stored` is what this side has for the path.
     fn over(&self, stored: Option<&Replication>, own_volume: &str) -> Outcome<(Interval, Destination)> {
         let old = stored.and_then(Replication::destination);
@@ -121,7 +140,10 @@ pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
     match command {
         ReplicateCommand::Add(arguments) => add(context, &sessions, arguments),
         ReplicateCommand::Run { place, now, skip_foreign } => {
-            let only = place.as_deref().map(Place::parse).transpose()?;
+            let mut only = place.as_deref().map(Place::parse).transpose()?;
+            if let Some(only) = only.as_mut().filter(|only| only.path.is_pattern()) {
+                only.path = only.path.parent().unwrap_or_default();
+            }
             let is_ours = |to: &Destination| !skip_foreign || to.identity.exists();
             run_due(context, &sessions, only.as_ref(), is_ours, if *now { When::Now } else { When::Due })
         }
@@ -137,26 +159,37 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
     let typed = Place::parse(&arguments.place)?;
     sessions.in_volume(&typed.volume, async |here| {
         let place = links::follow(here, &typed).await?;
-        let stored = Replication::all(here).await?.into_iter().find(|one| one.path == place.path);
-        let ((every, to), mut is_changed) = (arguments.over(stored.as_ref(), &typed.volume)?, true);
-        let add = async |there: &Volume| {
-            is_changed = Replication::add(here, there, &place.path, every, to.clone()).await?;
-            Ok(())
+        let own = Replication::all(here).await?.into_iter().find(|one| one.path == place.path);
+        let pattern = patterns::covering(here, &place.path).await?;
+        let has_own = own.as_ref().is_some_and(|own| own.destination().is_some() && own.origin == Origin::Own);
+        let stored = if has_own { own } else { pattern.clone().or(own) };
+        let (every, to) = arguments.over(stored.as_ref(), &typed.volume)?;
+        let add = async |there: &Volume| match &pattern {
+            _ if place.path.is_pattern() => patterns::add((here, there), &place, every, to.clone()).await,
+            Some(pattern) if !has_own && !arguments.has_options() => {
+                Ok((pattern.add_vm((here, there), &place.path).await?, Vec::new()))
+            }
+            _ => Ok((Replication::add(here, there, &place.path, every, to.clone()).await?, Vec::new())),
         };
-        sessions.with(&to.identity, &to.volume, add).await?;
+        let (is_changed, troubles) = sessions.with(&to.identity, &to.volume, add).await?;
         let kept = stored.as_ref().and_then(Replication::destination).map(|old| &old.keep);
         record_retention(context, &format!("the copies of {place}"), kept, &to.keep);
         context.note_change(is_changed);
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(here, &place.path, "is not replicated").await;
-        let row = Row::of(&place.volume, &Stored::read(here).await?, Replication::find(here, &place.path).await?);
+        let added = match patterns::covering(here, &place.path).await?.filter(|_| place.path.is_pattern()) {
+            Some(pattern) => pattern,
+            None => Replication::find(here, &place.path).await?,
+        };
+        let row = Row::of(&place.volume, &Stored::read(here).await?, added);
         context.audience.show(&row, |_| {
-            let (every, to) = (show_times(every, to.at.as_ref()), show_destination(&to));
+            let (place, every, to) = (subject(&place), show_times(every, to.at.as_ref()), show_destination(&to));
             format!(
                 "{place} is sent to {to} every {every}\nenable the timer on at least one node: systemctl enable --now \
                  weft-replicate.timer"
             )
-        })
+        })?;
+        fail_with(&troubles)
     })
 }
 
@@ -180,7 +213,10 @@ fn run_due(
 ) -> Outcome {
     let (mut sent, mut failed, mut sending) = (Vec::new(), Vec::new(), 0);
     let troubles = sessions.in_each(only.map(|place| place.volume.as_str()), async |name, here| {
+        let (gone, unfollowed) = patterns::hand_down(sessions, (name, here), &is_ours).await?;
+        failed.extend(unfollowed);
         let mut all = Replication::all(here).await?;
+        all.retain(|replication| !gone.contains(&replication.path));
         if let Some(typed) = only {
             let place = links::among(here, typed, all.iter().map(|replication| &replication.path)).await?;
             all.retain(|replication| replication.path.is_within(&place.path));
@@ -242,6 +278,7 @@ async fn run_one(sessions: &Sessions, here: &Volume, replication: &Replication, 
             let (compression, guests) = (&Compression::default(), &sessions.guests());
             let transfer = async |there: &Volume| {
                 let link = Link { here, there, compression };
+                replication.announce((here, there)).await?;
                 Ok(Replication::while_running(link, replication.transfer(link, when, guests)).await)
             };
             let options = Options::new(&to.identity).compression(compression.clone());
@@ -272,17 +309,26 @@ struct Row {
     every_seconds: Interval,
     #[serde(flatten)]
     status: Status,
+    origin: Origin,
 }
 
 impl Row {
     fn of(name: &str, stored: &Stored, replication: Replication) -> Self {
-        let status = replication.status_in(stored, Timestamp::now());
+        let mut status = replication.status_in(stored, Timestamp::now());
+        status.trouble.take_if(|_| replication.path.is_pattern());
         let (role, to) = match replication.role {
             Role::Sends(to) => ("sends", Some(to)),
             Role::Receives => ("receives", None),
             Role::Promoted => ("promoted", None),
         };
-        Self { of: Place::new(name, &replication.path).to_string(), role, to, every_seconds: replication.every, status }
+        Self {
+            of: Place::new(name, &replication.path).to_string(),
+            role,
+            to,
+            every_seconds: replication.every,
+            status,
+            origin: replication.origin,
+        }
     }
 }
 
@@ -290,7 +336,7 @@ fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outc
     crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut rows = Vec::new();
     let mut troubles = sessions.in_each(only, async |name, volume| {
-        let all = Replication::all(volume).await?;
+        let all = [Replication::patterns(volume).await?, Replication::all(volume).await?].concat();
         let stored = if all.is_empty() { Stored::default() } else { Stored::read(volume).await? };
         rows.extend(all.into_iter().map(|replication| Row::of(name, &stored, replication)));
         Ok(())
@@ -299,8 +345,10 @@ fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outc
         let mut table = Listing::new(&["of", "this side", "to", ">every", ">behind"], "no replications");
         for row in rows {
             let to = row.to.as_ref().map(show_destination).unwrap_or_default();
-            let behind = row.status.lag_seconds.map_or_else(|| "no copy yet".to_owned(), units::seconds);
-            table.row([row.of.clone(), row.role.to_owned(), to, show_interval(row.every_seconds), behind]);
+            let none = if row.of.ends_with("/*") { "-" } else { "no copy yet" };
+            let behind = row.status.lag_seconds.map_or_else(|| none.to_owned(), units::seconds);
+            let of = row.of.clone() + if row.origin == Origin::Inherited { " (inherited)" } else { "" };
+            table.row([of, row.role.to_owned(), to, show_interval(row.every_seconds), behind]);
         }
         table.finish()
     })?;
@@ -317,6 +365,9 @@ async fn find(volume: &Volume, typed: &Place) -> Outcome<(Place, Replication)> {
 
 fn promote(context: Context<'_>, sessions: &Sessions, typed: &Place, replacing: Replacing) -> Outcome {
     sessions.in_volume(&typed.volume, async |volume| {
+        if typed.path.is_pattern() {
+            return patterns::promote(context, volume, &links::follow(volume, typed).await?, replacing).await;
+        }
         let (place, replication) = find(volume, typed).await?;
         let snapshot = replication.to_promote(volume).await?;
         super::snapshot::warn_if_partial(volume, &snapshot).await?;
@@ -338,6 +389,9 @@ fn promote(context: Context<'_>, sessions: &Sessions, typed: &Place, replacing: 
 
 fn remove(context: Context<'_>, sessions: &Sessions, typed: &Place, consent: Consent) -> Outcome {
     sessions.in_volume(&typed.volume, async |volume| {
+        if typed.path.is_pattern() {
+            return patterns::remove(context, volume, &links::follow(volume, typed).await?, consent).await;
+        }
         let (place, replication) = find(volume, typed).await?;
         dry_run::check_may_write(volume, &format!("end the replication of {place}")).await?;
         if consent.dry_run {
@@ -346,10 +400,19 @@ fn remove(context: Context<'_>, sessions: &Sessions, typed: &Place, consent: Con
         if consent.decide(context, &format!("ends the replication of {place} on this side"))? == Decision::OnlySay {
             return Ok(());
         }
+        let mut next = String::new();
+        if patterns::covering(volume, &place.path).await?.is_some() {
+            // A pattern must not begin to send what this side has only received.
+            let origin = replication.destination().map_or(Origin::Inherited, |_| replication.origin);
+            if origin == Origin::Inherited {
+                Job::Replication.exempt(volume, &place.path).await?;
+            }
+            next = after_removal(origin, &format!("weft replicate add {place}"));
+        }
         replication.remove(volume).await?;
         context.audience.show(&json!({ "of": place.to_string() }), |_| {
             format!(
-                "ended the replication of {place} on this side; its snapshots stay\ntype the same on the other side"
+                "ended the replication of {place} on this side; its snapshots stay\ntype the same on the other side{next}"
             )
         })
     })

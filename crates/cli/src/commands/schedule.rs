@@ -1,6 +1,6 @@
 //! `weft schedule`: snapshots by the clock.
 
-use super::job_options::{At, Freeze, record_retention, required};
+use super::job_options::{At, Freeze, after_removal, record_retention, required, subject};
 use super::{Context, links};
 use crate::output::Listing;
 use crate::place::Place;
@@ -10,16 +10,18 @@ use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroU64};
+use weft_backup::pattern::Origin;
 use weft_backup::schedule::{Run, Schedule};
 use weft_backup::status::Stored;
 use weft_backup::{Interval, Retention, TimeOfDay};
+pub use weft_backup::{show_interval, show_times};
 use weft_command::{Outcome, units};
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
     /// Set how often a volume or path gets a snapshot, and which snapshots are kept; options that are left out stay
     Set {
-        /// A volume, or a directory or file in it
+        /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
         /// Interval between snapshots, for example 15m, 1h or 1d; required at first
@@ -41,7 +43,7 @@ pub enum ScheduleCommand {
     },
     /// End a schedule; its snapshots stay
     Remove {
-        /// A volume, or a directory or file in it
+        /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
     },
@@ -50,12 +52,6 @@ pub enum ScheduleCommand {
         /// Only this volume [default: all volumes]
         volume: Option<String>,
     },
-}
-
-/// As in "every 1d at 02:30 Europe/Berlin".
-#[must_use]
-pub fn show_times(every: Interval, at: Option<&TimeOfDay>) -> String {
-    show_interval(every) + &at.map(|at| format!(" at {at}")).unwrap_or_default()
 }
 
 /// # Errors
@@ -80,15 +76,6 @@ pub fn parse_limit(text: &str) -> Result<NonZeroU64, String> {
         .ok_or_else(|| "write bytes per second, at least 32KiB, for example 10MiB for 84 Mbit/s".to_owned())
 }
 
-/// As it is typed.
-#[must_use]
-pub fn show_interval(interval: Interval) -> String {
-    let seconds = interval.seconds();
-    let whole = [(86_400, "d"), (3600, "h"), (60, "m")].into_iter().find(|(scale, _)| seconds.is_multiple_of(*scale));
-    let (scale, unit) = whole.unwrap_or((1, "s"));
-    format!("{}{unit}", seconds / scale)
-}
-
 /// # Errors
 /// As the commands say.
 pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
@@ -99,21 +86,26 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
             sessions.in_volume(&typed.volume, async |volume| {
                 let place = links::follow(volume, &typed).await?;
                 let stored = Schedule::of(volume, &place.path).await?;
-                let old = stored.as_ref();
+                let inheritable = Schedule::inheritable(volume, &place.path).await?;
+                let old = stored.as_ref().or(inheritable.as_ref());
+                let has_options = every.is_some() || keep.is_some() || at.is_given() || freeze.is_given();
+                let origin = old.filter(|_| !has_options).map_or(Origin::Own, |it| it.origin);
                 let every = required(*every, old.map(|it| it.every), "--every, for example 1h")?;
                 let keep = required(keep.clone(), old.map(|it| it.keep.clone()), "--keep, for example 24h,7d")?;
                 let (at, freeze) =
                     (at.over(old.and_then(|it| it.at.as_ref()), every)?, freeze.over(old.is_some_and(|it| it.freeze)));
-                let schedule = Schedule { path: place.path.clone(), every, keep: keep.clone(), freeze, at: at.clone() };
-                if old != Some(&schedule) {
+                let schedule =
+                    Schedule { path: place.path.clone(), every, keep: keep.clone(), freeze, at: at.clone(), origin };
+                let is_changed = stored.as_ref() != Some(&schedule);
+                if is_changed {
                     schedule.set(volume).await?;
                 }
                 record_retention(context, &format!("the snapshots of {place}"), old.map(|it| &it.keep), &keep);
-                context.note_change(old != Some(&schedule));
+                context.note_change(is_changed);
                 links::tell_if_followed(&typed, &place);
                 links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
                 context.audience.show(&Row::of(&place.volume, &Stored::read(volume).await?, schedule), |_| {
-                    let every = show_times(every, at.as_ref());
+                    let (place, every) = (subject(&place), show_times(every, at.as_ref()));
                     format!(
                         "{place} gets a snapshot every {every} and keeps {keep}\nenable the timer on at least one \
                          node: systemctl enable --now weft-schedule.timer"
@@ -127,9 +119,19 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
                 let all = Schedule::all(volume).await?;
                 let place = links::among(volume, &typed, all.iter().map(|schedule| &schedule.path)).await?;
                 Schedule::remove(volume, &place.path).await?;
+                let mut next = String::new();
+                if let Some(inherited) = Schedule::inheritable(volume, &place.path).await?
+                    && let Some(removed) = all.iter().find(|schedule| schedule.path == place.path)
+                    && weft_backup::snapshots::exists(volume, &place.path).await?
+                {
+                    if removed.origin == Origin::Own {
+                        inherited.set(volume).await?;
+                    }
+                    next = after_removal(removed.origin, &format!("weft schedule set {place}"));
+                }
                 crate::consent::record(context, &format!("ends the snapshot schedule of {place}"));
                 context.audience.show(&json!({ "of": place.to_string() }), |_| {
-                    format!("removed the schedule of {place}; its snapshots stay")
+                    format!("removed the schedule of {place}; its snapshots stay{next}")
                 })
             })
         }
@@ -148,6 +150,7 @@ struct Row {
     snapshots: usize,
     newest_seconds: Option<i64>,
     trouble: Option<String>,
+    origin: Origin,
 }
 
 impl Row {
@@ -161,7 +164,8 @@ impl Row {
             freeze: schedule.freeze,
             snapshots: status.snapshots.len(),
             newest_seconds: status.snapshots.last().map(|newest| newest.taken.seconds),
-            trouble: status.trouble,
+            trouble: status.trouble.filter(|_| !schedule.path.is_pattern()),
+            origin: schedule.origin,
         }
     }
 }
@@ -170,7 +174,7 @@ fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcom
     crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut rows = Vec::new();
     let mut troubles = sessions.in_each(only, async |name, volume| {
-        let all = Schedule::all(volume).await?;
+        let all = [Schedule::patterns(volume).await?, Schedule::all(volume).await?].concat();
         let stored = if all.is_empty() { Stored::default() } else { Stored::read(volume).await? };
         rows.extend(all.into_iter().map(|schedule| Row::of(name, &stored, schedule)));
         Ok(())
@@ -178,9 +182,10 @@ fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcom
     context.audience.show(&rows, |rows| {
         let mut table = Listing::new(&["of", ">every", "keep", ">snapshots", "newest (UTC)"], "no schedules");
         for row in rows {
-            let newest = row.newest_seconds.map_or_else(|| "none yet".to_owned(), units::utc);
+            let none = if row.of.ends_with("/*") { "-" } else { "none yet" };
+            let newest = row.newest_seconds.map_or_else(|| none.to_owned(), units::utc);
             table.row([
-                row.of.clone(),
+                row.of.clone() + if row.origin == Origin::Inherited { " (inherited)" } else { "" },
                 show_interval(row.every_seconds) + &row.at.as_ref().map(|at| format!(" at {at}")).unwrap_or_default(),
                 row.keep.to_string(),
                 row.snapshots.to_string(),
@@ -206,6 +211,10 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Out
     let (mut done, mut failed) = (Vec::new(), Vec::new());
     let troubles = sessions.in_each(only, async |name, volume| {
         let before = done.len();
+        for pattern in Schedule::patterns(volume).await? {
+            let handed = pattern.hand_down(volume).await;
+            failed.extend(handed.err().map(|error| format!("{}: {error}", Place::new(name, &pattern.path))));
+        }
         for schedule in Schedule::all(volume).await? {
             let of = Place::new(name, &schedule.path).to_string();
             match schedule.run(volume, jiff::Timestamp::now(), &sessions.guests()).await {

@@ -1,12 +1,13 @@
 //! `weft snapshot`: its arguments, and the commands that look at snapshots or change them.
 
 mod create;
+mod delete;
 mod roll_back;
 mod stream;
 
 pub use roll_back::{Replacing, line_of_kept};
 
-use super::{Consent, Context, Decision, dry_run};
+use super::Context;
 use crate::output::{Listing, pairs};
 use crate::place::Place;
 use crate::sessions::Sessions;
@@ -17,8 +18,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use weft_backup::freeze::{GuestState, GuestStates};
 use weft_backup::{Error, TreePath};
-use weft_backup::{backups, snapshots, usage};
-use weft_command::{Failure, Outcome, units};
+use weft_backup::{snapshots, usage};
+use weft_command::{Outcome, units};
 use weft_volume::{SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark, Volume};
 
 /// Counting reads hashes, which takes minutes for many large snapshots. A listing does not wait for that.
@@ -31,18 +32,14 @@ pub enum SnapshotCommand {
     Create(create::Arguments),
     /// List the snapshots of a volume, with the space that each alone uses
     List {
-        /// Name of the volume
-        volume: String,
+        /// A volume, or a VM or file in it: then only the snapshots of that path, of a part of it, or of a directory above it
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: std::ffi::OsString,
     },
     /// Show one snapshot
     Info(Named),
-    /// Delete a snapshot; its clones stay
-    Delete {
-        #[command(flatten)]
-        named: Named,
-        #[command(flatten)]
-        consent: Consent,
-    },
+    /// Delete snapshots; their clones stay. A dry run says what they free together
+    Delete(delete::Arguments),
     /// Keep a snapshot from being deleted
     Protect(Named),
     /// Let a snapshot be deleted again; for administrators only
@@ -74,7 +71,7 @@ pub struct Named {
 pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
     match command {
         SnapshotCommand::Create(arguments) => create::run(context, arguments),
-        SnapshotCommand::List { volume } => list(context, volume),
+        SnapshotCommand::List { place } => list(context, &Place::parse(place)?),
         SnapshotCommand::Info(named) => {
             named.with(context, async |volume, found| {
                 // The rest is of use while a placement group is down, too.
@@ -85,7 +82,7 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
                 context.audience.show(&Row { used_bytes, guests, ..Row::of(&found) }, Row::describe)
             })
         }
-        SnapshotCommand::Delete { named, consent } => delete(context, named, *consent),
+        SnapshotCommand::Delete(arguments) => delete::run(context, arguments),
         SnapshotCommand::Protect(named) => mark(context, named, SnapshotMark::Protect, "protect"),
         SnapshotCommand::Unprotect(named) => mark(context, named, SnapshotMark::Unprotect, "unprotect"),
         SnapshotCommand::RollBack(arguments) => roll_back::run(context, arguments),
@@ -189,9 +186,11 @@ fn files_of(files: u64, size_bytes: u64) -> String {
     format!("{files} file{} of {}", if files == 1 { "" } else { "s" }, units::bytes(size_bytes))
 }
 
-fn list(context: Context<'_>, name: &str) -> Outcome {
+fn list(context: Context<'_>, typed: &Place) -> Outcome {
+    let name = &typed.volume;
     in_volume(context, name, async |volume| {
-        let all = snapshots::list(volume).await?;
+        let (mut all, path) = (snapshots::list(volume).await?, super::links::follow(volume, typed).await?.path);
+        all.retain(|snapshot| path.is_within(&TreePath::of(snapshot)) || TreePath::of(snapshot).is_named_by(&path));
         let states = GuestStates::read(volume).await?;
         let mut rows: Vec<Row> = all.iter().map(|one| Row { guests: states.of(one.id), ..Row::of(one) }).collect();
         let counting = async {
@@ -207,9 +206,8 @@ fn list(context: Context<'_>, name: &str) -> Outcome {
         };
         let is_late = tokio::time::timeout(COUNT_PATIENCE, counting).await.is_err();
         context.audience.show(&rows, |rows| {
-            let mut table =
-                Listing::new(&["snapshot", "of", "taken (UTC)", ">used", "marks"], "no snapshots in this volume")
-                    .compact();
+            let empty = if path.is_root() { "no snapshots in this volume" } else { "no snapshots of this path" };
+            let mut table = Listing::new(&["snapshot", "of", "taken (UTC)", ">used", "marks"], empty).compact();
             for row in rows {
                 let used = row.used_bytes.map_or_else(|| "?".to_owned(), units::bytes);
                 table.row([row.name.clone(), row.path.clone(), units::utc(row.taken_seconds), used, row.marks()]);
@@ -221,34 +219,6 @@ fn list(context: Context<'_>, name: &str) -> Outcome {
             };
             table.finish() + &hint
         })
-    })
-}
-
-fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
-    named.with(context, async |volume, snapshot| {
-        let (name, place) = (&named.name, Place::new(&named.volume, &TreePath::of(&snapshot)));
-        if snapshot.protected {
-            let volume = &named.volume;
-            return Err(Failure::input(format!("snapshot `{name}` is protected: type `weft snapshot unprotect {volume} {name}` first")));
-        }
-        if snapshot.kept_for.iter().any(|keeper| backups::is_keeper(keeper)) {
-            return Err(Failure::input(format!(
-                "snapshot `{name}` is the base of the next backup: wait for that, or type `weft backup remove REPOSITORY {place}`"
-            )));
-        }
-        if !snapshot.kept_for.is_empty() {
-            return Err(Failure::input(format!(
-                "snapshot `{name}` is the base of a replication's next transfer: wait for that, or type `weft replicate remove {place}`"
-            )));
-        }
-        dry_run::check_may_write(volume, &format!("delete snapshot `{name}`")).await?;
-        crate::served::Served::read(volume).await?.check_snapshot_unused(&named.volume, name)?;
-        let what = format!("deletes snapshot {name} of {place}, taken {} UTC", units::utc(snapshot.taken.seconds));
-        if consent.decide(context, &what)? == Decision::OnlySay {
-            return Ok(());
-        }
-        volume.delete_snapshot(name).await.map_err(|cause| Error::of(cause, format!("delete snapshot `{name}`")))?;
-        context.audience.show(&Row::of(&snapshot), |_| format!("deleted snapshot {name}"))
     })
 }
 

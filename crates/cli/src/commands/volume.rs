@@ -6,7 +6,7 @@ use super::relocation::{self, Goal};
 use super::replica_count::{self, SetArguments};
 use super::scrub::{self, ScrubArguments};
 use super::volume_policy::{self, PolicyArguments};
-use super::{Consent, Context, Decision, dry_run, volume_trash};
+use super::{Consent, Context, Decision, dry_run, volume_space, volume_trash};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -28,6 +28,8 @@ pub enum VolumeCommand {
     Create(CreateArguments),
     /// List the volumes
     List,
+    /// Show what still fits into each volume, and when it will be full
+    Space(volume_space::Arguments),
     /// Show how a volume is configured
     Info {
         /// Name of the volume
@@ -110,6 +112,7 @@ pub fn run(context: Context<'_>, command: &VolumeCommand) -> Outcome {
     match command {
         VolumeCommand::Create(arguments) => create(context, arguments),
         VolumeCommand::List => list(context),
+        VolumeCommand::Space(arguments) => volume_space::run(context, arguments),
         VolumeCommand::Info { name } => info(context, name),
         VolumeCommand::Status { name } => status(context, name),
         VolumeCommand::Set(arguments) => replica_count::set(context, arguments),

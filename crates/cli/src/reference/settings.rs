@@ -36,7 +36,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "AWS_ACCESS_KEY_ID",
         "With `AWS_SECRET_ACCESS_KEY`: the default of `weft backup init --keys-file`. No other command reads them.",
     ),
-    ("WEFT_SSH", "The program with which `--freeze` reaches other hosts, in the place of `ssh`."),
+    (
+        "WEFT_SSH",
+        "The program with which `--freeze` and imports from `ssh://` reach other hosts, in the place of `ssh`.",
+    ),
     (
         "WEFT_FREEZE_HOOK",
         "The program that freezes and thaws this host's guests, if it exists; `/etc/weft-freeze-hook` by default.",

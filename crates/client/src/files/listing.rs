@@ -4,7 +4,7 @@
 //! which files this session has open.
 
 use super::object_space::{GROUP_PATIENCE, Held, ObjectSpace};
-use super::own_space::own_bytes_in;
+use super::own_space::{deleted_together, own_bytes_in, own_layers};
 use super::requests::{allocated_in_groups, exact_record, layered_record};
 use super::tree::{self, QUERIES_AT_ONCE, TreeFile};
 use crate::core::Placement;
@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use weft_proto::namespace::{EntryDetail, FileRecord, SizeKnowledge, WantedDetail};
-use weft_types::{BLOCK_SIZE, ErrorKind, FileKind, InodeNumber, Lineage, PgId, Timestamp};
+use weft_types::{BLOCK_SIZE, ErrorKind, FileKind, InodeNumber, Lineage, ObjectId, PgId, Reach, Timestamp};
 
 /// Small files have one group each, so several are counted together.
 const COUNTED_AT_ONCE: usize = 4;
@@ -29,6 +29,21 @@ pub struct ListedFile {
     pub modified: Timestamp,
     /// On each replica. `None` when a placement group did not answer.
     pub allocated_bytes: Option<u64>,
+}
+
+/// A regular file with the space of each of its layers. Clones have layers in common.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LayeredFile {
+    pub attributes: weft_types::Attributes,
+    /// On each replica. `None` when a placement group did not answer.
+    pub layers: BTreeMap<ObjectId, Option<u64>>,
+}
+
+/// A regular file with the layers that show in it, its own first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileLineage {
+    pub attributes: weft_types::Attributes,
+    pub layers: Vec<ObjectId>,
 }
 
 /// The listings of a session's volume. They leave out the directories for which `enters` is false, and their paths begin below a top.
@@ -53,12 +68,31 @@ impl<S: Session> Listings<'_, S> {
         top: InodeNumber,
         enters: impl Fn(&Path) -> bool,
     ) -> Result<Vec<(PathBuf, ListedFile)>, ErrorKind> {
+        self.described(top, enters, async |counter, inode, detail| counter.describe(inode, detail).await).await
+    }
+
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn layered_files(
+        &self,
+        top: InodeNumber,
+        enters: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<(PathBuf, LayeredFile)>, ErrorKind> {
+        self.described(top, enters, async |counter, inode, detail| counter.layers(inode, detail).await).await
+    }
+
+    async fn described<T>(
+        &self,
+        top: InodeNumber,
+        enters: impl Fn(&Path) -> bool,
+        describe: impl AsyncFn(&Counter<'_, S>, InodeNumber, Option<EntryDetail>) -> Result<T, ErrorKind>,
+    ) -> Result<Vec<(PathBuf, T)>, ErrorKind> {
         let tops = [top];
         let listing = tree::files_below(self.0, &tops, &WantedDetail::Lineage, enters);
         let (files, space) = try_join(listing, ObjectSpace::read(self.0)).await?;
-        let counter = &Counter { session: self.0, space, silent: RefCell::default() };
+        let (counter, describe) = (&Counter { session: self.0, space, silent: RefCell::default() }, &describe);
         let describe = |TreeFile { path, inode, detail }: TreeFile| async move {
-            match counter.describe(inode, detail).await {
+            match describe(counter, inode, detail).await {
                 Err(ErrorKind::NotFound | ErrorKind::Stale) => Ok(None),
                 described => described.map(|file| Some((path, file))),
             }
@@ -81,22 +115,49 @@ impl<S: Session> Listings<'_, S> {
         ObjectSpace::read(self.0).await
     }
 
-    /// The space that only the snapshot with this directory holds, on each replica. `space` was read after the snapshot was taken.
+    /// The space that only the snapshots with these directories hold, on each replica. `space` was read after they were taken.
     ///
     /// # Errors
     /// `TimedOut`.
-    pub async fn own_bytes(&self, directory: InodeNumber, space: &ObjectSpace) -> Result<u64, ErrorKind> {
-        let files = tree::files_below(self.0, &[directory], &WantedDetail::OwnLayers, |_| true).await?;
-        // A file with several names counts once.
-        let files: BTreeMap<_, _> = files.into_iter().map(|file| (file.inode, file.detail)).collect();
-        let count = |(inode, detail): (InodeNumber, Option<EntryDetail>)| async move {
-            match detail {
-                Some(EntryDetail::OwnLayers(layers)) => own_bytes_in(self.0, &layers, space).await,
-                _ => super::own_space::own_bytes(self.0, inode).await,
-            }
-        };
-        let counts = stream::iter(files).map(count).buffer_unordered(COUNTED_AT_ONCE);
-        counts.try_fold(0, async |sum, bytes| Ok(sum + bytes)).await
+    pub async fn own_bytes(&self, directories: &[InodeNumber], space: &ObjectSpace) -> Result<u64, ErrorKind> {
+        let files = tree::files_below(self.0, directories, &WantedDetail::OwnLayers, |_| true).await?;
+        let layers = stream::iter(files).map(async |file| match file.detail {
+            Some(EntryDetail::OwnLayers(layers)) => Ok(layers),
+            _ => own_layers(self.0, file.inode).await,
+        });
+        let files = deleted_together(layers.buffer_unordered(QUERIES_AT_ONCE).try_collect().await?);
+        let counts = stream::iter(&files).map(|layers| own_bytes_in(self.0, layers, space));
+        counts.buffer_unordered(COUNTED_AT_ONCE).try_fold(0, async |sum, bytes| Ok(sum + bytes)).await
+    }
+
+    /// Asks no placement group.
+    ///
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn lineages(&self, top: InodeNumber) -> Result<Vec<(PathBuf, FileLineage)>, ErrorKind> {
+        let mut all = Vec::new();
+        for TreeFile { path, inode, detail } in
+            tree::files_below(self.0, &[top], &WantedDetail::Lineage, |_| true).await?
+        {
+            let (FileRecord { attributes, object, .. }, lineage) = record_of(self.0, inode, detail).await?;
+            let shown = lineage.with_top(object).0.into_iter().filter(|below| below.reach != Reach::Bytes(0));
+            all.push((
+                path,
+                FileLineage { attributes, layers: shown.map(|below| object.in_layer(below.layer)).collect() },
+            ));
+        }
+        Ok(all)
+    }
+}
+
+async fn record_of(
+    session: &impl Session,
+    inode: InodeNumber,
+    detail: Option<EntryDetail>,
+) -> Result<(FileRecord, Lineage), ErrorKind> {
+    match detail {
+        Some(EntryDetail::Layered { record, lineage }) => Ok((record, lineage)),
+        _ => layered_record(session, inode).await,
     }
 }
 
@@ -108,11 +169,18 @@ struct Counter<'s, S> {
 }
 
 impl<S: Session> Counter<'_, S> {
+    async fn layers(&self, inode: InodeNumber, detail: Option<EntryDetail>) -> Result<LayeredFile, ErrorKind> {
+        let (mut record, lineage) = record_of(self.session, inode, detail).await?;
+        let (top, mut layers) = (record.object, BTreeMap::new());
+        for below in &lineage.with_top(top).0 {
+            record.object = top.in_layer(below.layer);
+            layers.insert(record.object, self.allocated_bytes(&record, &Lineage::NONE).await);
+        }
+        Ok(LayeredFile { attributes: record.attributes, layers })
+    }
+
     async fn describe(&self, inode: InodeNumber, detail: Option<EntryDetail>) -> Result<ListedFile, ErrorKind> {
-        let (mut record, lineage) = match detail {
-            Some(EntryDetail::Layered { record, lineage }) => (record, lineage),
-            _ => layered_record(self.session, inode).await?,
-        };
+        let (mut record, lineage) = record_of(self.session, inode, detail).await?;
         let may_be_longer = match record.knowledge {
             SizeKnowledge::Exact => false,
             SizeKnowledge::Holder { max_size_bytes, .. } => max_size_bytes > record.attributes.size_bytes,

@@ -46,7 +46,7 @@ pub mod upkeep;
 
 pub use admission::{LimitDelay, Taken, until_room};
 pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
-pub use listing::{ListedFile, Listings};
+pub use listing::{FileLineage, LayeredFile, ListedFile, Listings};
 pub use object_space::ObjectSpace;
 pub use requests::cached_query;
 pub use snapshots::{Sealed, Snapshots};

@@ -8,10 +8,11 @@ use crate::core::retry::timed_out;
 use crate::core::{Operation, Outcome, Placement};
 use crate::session::Session;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use weft_proto::data::Survey;
 use weft_proto::namespace::{NamespaceReply, Query};
 use weft_proto::snapshots::OwnLayers;
-use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, ChunkIndex, ErrorKind, InodeNumber, Lineage, PgId, RunKind};
+use weft_types::{BLOCK_SIZE, Below, BlockRange, ChunkId, ChunkIndex, ErrorKind, InodeNumber, Lineage, PgId, RunKind};
 
 /// Each of them has a node read hashes on the thread that serves guests.
 const GROUPS_AT_ONCE: usize = 4;
@@ -19,9 +20,30 @@ const GROUPS_AT_ONCE: usize = 4;
 /// # Errors
 /// `TimedOut`.
 pub async fn own_bytes(session: &impl Session, inode: InodeNumber) -> Result<u64, ErrorKind> {
-    let reply = session.query(Query::OwnLayers { inode }).await?;
-    let NamespaceReply::OwnLayers(layers) = reply else { return Err(unexpected(&reply)) };
-    own_bytes_in(session, &layers, &ObjectSpace::default()).await
+    own_bytes_in(session, &own_layers(session, inode).await?, &ObjectSpace::default()).await
+}
+
+pub(super) async fn own_layers(session: &impl Session, inode: InodeNumber) -> Result<OwnLayers, ErrorKind> {
+    match session.query(Query::OwnLayers { inode }).await? {
+        NamespaceReply::OwnLayers(layers) => Ok(layers),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// For files that are deleted together, `above` and `reach` lead to the next file that stays.
+pub(super) fn deleted_together(mut files: Vec<OwnLayers>) -> Vec<OwnLayers> {
+    let object = |file: &OwnLayers, layer: Option<&Below>| layer.map(|layer| file.family.in_layer(layer.layer));
+    // A layer has a higher number than those below it, so each file finds the next one complete.
+    files.sort_by_key(|file| std::cmp::Reverse(object(file, file.own.0.first())));
+    let mut by_top = BTreeMap::<_, OwnLayers>::new();
+    for mut file in files {
+        if let Some(next) = object(&file, file.above.0.last()).and_then(|top| by_top.get(&top)) {
+            file.above.0.extend(&next.above.0);
+            file.reach = file.reach.min(next.reach);
+        }
+        by_top.extend(object(&file, file.own.0.first()).map(|top| (top, file)));
+    }
+    by_top.into_values().collect()
 }
 
 /// Asks only the groups in which `space` leaves open that the file holds something alone.

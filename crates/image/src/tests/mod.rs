@@ -3,6 +3,7 @@
 mod advice;
 mod appliances;
 mod damage;
+mod esxi_deltas;
 mod formats;
 
 use crate::{Beside, Running, SourceOptions};

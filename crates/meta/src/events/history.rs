@@ -26,6 +26,8 @@ enum Class {
     Vm,
     /// A script that deletes images must not displace the record of a failure.
     Destruction,
+    /// Every VM has one each night.
+    Backup,
 }
 
 /// Not by severities, which a release may change.
@@ -45,6 +47,7 @@ const fn class_of(kind: EventKind) -> Class {
         K::NodeStopped | K::ReplicaOutOfSync | K::ReplicaStalled | K::NoPrimary => Class::Outage,
         K::VmChanged => Class::Vm,
         K::Destruction => Class::Destruction,
+        K::BackupMade | K::BackupRestored => Class::Backup,
         _ => Class::Notable,
     }
 }

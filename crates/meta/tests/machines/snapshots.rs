@@ -3,12 +3,12 @@
 use super::world::{World, create};
 use super::{Outcome, must};
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent};
-use weft_meta::{Command, CommandReply, read};
+use weft_meta::{Command, CommandReply, internals, read};
 use weft_proto::namespace::{
     AttributeChange, Mutation, NamespaceReply, NewInode, Notice, Query, RenameMode, XattrMode,
 };
 use weft_proto::snapshots::{NamePath, NewName, NewSnapshot, SealInto, SnapshotChange, SnapshotMark};
-use weft_types::limits::{HOLD_LIMIT, MAX_LAYERS, MAX_SNAPSHOT_NAMES};
+use weft_types::limits::{HOLD_LIMIT, MAX_LAYERS, MAX_SNAPSHOT_NAMES, MAX_SNAPSHOTS};
 use weft_types::{BootTime, ErrorKind, HoldId, InodeNumber, RequestNumber, SessionId, SnapshotId, VolumeId};
 
 pub(super) const ROOT: InodeNumber = InodeNumber::ROOT;
@@ -301,4 +301,20 @@ pub(super) fn a_protected_snapshot_keeps_its_volume() -> Outcome {
         must!(reply.contains("unprotect") == is_kept, "{reply}");
     }
     Ok(())
+}
+
+#[test]
+fn a_volume_gets_more_than_4096_snapshots_only_when_every_node_allows_them() {
+    let mut shop = Shop::new();
+    let hold_beside = |w: &mut World, count: u64| {
+        w.view.write(vec![(internals::snapshot_count(VOLUME), internals::encode(&count).ok())]);
+        let hold = Mutation::Snapshots(SnapshotChange::Hold { base: ROOT, path: names("vm"), into: snapshot("a") });
+        let (request, low_water) = (RequestNumber(1000 + count), RequestNumber(0));
+        w.apply(Command::Mutate { session: shop.admin, request, low_water, volume: VOLUME, mutation: hold });
+        w.view.write(vec![(internals::snapshot_count(VOLUME), None)]);
+        matches!(w.query(Query::Hold { session: shop.admin }), Ok(NamespaceReply::Hold(Some(_))))
+    };
+    assert!(!hold_beside(&mut shop.w, 4096));
+    let mut w = shop.w.with_all_features();
+    assert_eq!([MAX_SNAPSHOTS, MAX_SNAPSHOTS - 1].map(|count| hold_beside(&mut w, count)), [false, true]);
 }

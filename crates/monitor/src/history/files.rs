@@ -1,7 +1,7 @@
 //! The files in the state directory that keep the history across a restart.
 //!
 //! Guarantees: a crash leaves the old contents or the new ones; a file that cannot be read or written is logged, and stops nothing; no poll
-//! waits for the disk. Load and space have a file each, because the large one changes seldom and the metadata log may share the disk.
+//! waits for the disk. Each part has its own file, because the large ones change seldom and the metadata log may share the disk.
 
 use super::History;
 use crate::memory::Memory;
@@ -16,7 +16,8 @@ use weft_local::files::Readers;
 
 const LOAD_FILE: &str = "history-load.json";
 const SPACE_FILE: &str = "history-space.json";
-/// A restart loses at most this much.
+const VMS_FILE: &str = "history-vms.json";
+/// A restart loses at most this much of the load.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 /// Enough for 4,000 disks.
 const LARGEST_FILE_BYTES: u64 = 32 << 20;
@@ -46,6 +47,11 @@ impl Files {
         {
             history.load = load;
         }
+        if let Some(Contents { cluster, history: vms }) = self.read(VMS_FILE)
+            && history.cluster == Some(cluster)
+        {
+            history.vms.ended = vms;
+        }
         history
     }
 
@@ -71,17 +77,29 @@ impl Files {
     fn save(&self, history: &History, saved: &History) -> io::Result<()> {
         let Some(cluster) = &history.cluster else { return Ok(()) };
         if history.space != saved.space {
-            self.write(SPACE_FILE, &Contents { cluster: cluster.clone(), history: &history.space })?;
+            self.write(
+                SPACE_FILE,
+                &Contents { cluster: cluster.clone(), history: &history.space },
+                Readers::Everybody,
+            )?;
         }
         if history.load != saved.load {
-            self.write(LOAD_FILE, &Contents { cluster: cluster.clone(), history: &history.load })?;
+            self.write(LOAD_FILE, &Contents { cluster: cluster.clone(), history: &history.load }, Readers::Everybody)?;
+        }
+        if history.vms.ended != saved.vms.ended {
+            // It names directories of the volumes.
+            self.write(
+                VMS_FILE,
+                &Contents { cluster: cluster.clone(), history: &history.vms.ended },
+                Readers::OwnerOnly,
+            )?;
         }
         Ok(())
     }
 
-    fn write(&self, name: &str, contents: &impl Serialize) -> io::Result<()> {
+    fn write(&self, name: &str, contents: &impl Serialize, readers: Readers) -> io::Result<()> {
         weft_local::files::make_directory(&self.directory, Readers::Everybody)?;
-        weft_local::files::replace(&self.directory.join(name), &serde_json::to_vec(contents)?, Readers::Everybody)
+        weft_local::files::replace(&self.directory.join(name), &serde_json::to_vec(contents)?, readers)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Option<Contents<T>> {

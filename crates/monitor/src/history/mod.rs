@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `load` | requests, throughput, latency and health, in slots of five minutes |
 //! | `space` | the used space of disks and quotas, and when they will be full |
-//! | `files` | keeping both across a restart |
+//! | `vms` | the I/O and space of each VM, in slots of a quarter of an hour |
+//! | `files` | keeping all across a restart |
 
 mod files;
 mod load;
 mod space;
+pub mod vms;
 
 pub use files::Files;
 pub use load::{SLOT_SECONDS, Slot};
@@ -25,6 +27,7 @@ pub struct History {
     cluster: Option<String>,
     pub load: load::Load,
     pub space: space::Space,
+    pub vms: vms::Days,
 }
 
 impl History {

@@ -46,6 +46,7 @@ pub enum Forecast {
 }
 
 impl Forecast {
+    #[must_use]
     pub const fn hours(self) -> Option<u64> {
         match self {
             Self::Full => Some(0),

@@ -6,7 +6,7 @@ const PATIENCE_MS = 15000;
 const SLOW_EVERY_MS = 8000;
 
 // The latest answers. `failure` is why the monitor did not give the last one.
-const latest = { seen: null, listing: null, day: null, failure: null };
+const latest = { seen: null, listing: null, day: null, vms: null, vm: null, failure: null };
 let drawnSection = null;
 
 function drawHeader({ seen, failure }, view) {
@@ -20,7 +20,7 @@ function drawHeader({ seen, failure }, view) {
     if (seen.healthy && seen.client_identity) [said.textContent, said.className] = ["partly unknown", "warning"];
   }
   document.title = `Weft: ${said.textContent}`;
-  for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.hash === `#${view.name}` ? "page" : null;
+  for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.hash === `#${view.section.dataset.within ?? view.name}` ? "page" : null;
   at("search").hidden = !view.isSearched;
   show(at("notices"), ...[
     failure && notice("problem", `the monitor does not answer: ${failure}.`, seen && ` What follows is from ${moment(seen.now)}.`),
@@ -37,7 +37,9 @@ function draw() {
   for (const section of SECTIONS) section.hidden = section !== view.section;
   drawOverview(seen, listing);
   for (const drawSection of [drawVms, drawVolumes, drawDisks, drawNodes, drawHosts, drawBackups, drawEvents]) drawSection(seen);
-  // These two take long enough to be left out while they are hidden.
+  // These take long enough to be left out while they are hidden.
+  if (view.name === "vms") drawAllVms(seen, latest.vms);
+  if (view.name === "vm") drawVm(seen, latest.vm?.name === vmAddress() ? latest.vm : null);
   if (view.name === "images") drawImages(seen, listing);
   if (view.name === "history") drawHistory(seen, day);
   // For whoever tests how it looks on a phone.
@@ -55,6 +57,7 @@ async function fetchJson(name) {
 const SLOW_SOURCES = [
   { field: "listing", name: "images.json", sections: ["overview", "images"], isFresh: () => latest.seen && isCurrent(latest.listing, latest.seen) },
   { field: "day", name: "history.json", sections: ["history"], isFresh: () => latest.day },
+  { field: "vms", name: "vms.json", sections: ["vms"], isFresh: () => isKnown(latest.vms?.read_at) },
 ];
 
 async function fetchSlowSources() {
@@ -69,6 +72,8 @@ async function refresh() {
   try {
     latest.seen = await fetchJson("status.json");
     await fetchSlowSources();
+    const name = vmAddress();
+    if (currentView().name === "vm") latest.vm = { name, ...(await fetchJson(name)) };
     latest.failure = null;
   } catch (error) {
     latest.failure = error.message;

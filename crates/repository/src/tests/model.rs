@@ -288,7 +288,8 @@ impl Shop {
         let ((to, mut records), path, progress) = (mpsc::channel(4), &path(file), &Progress::default());
         let from = Some(weft_backup::reader::Position { path: path.clone(), offset: from });
         let (repository, snapshot) = (&self.repository, backup.snapshot.clone());
-        let restore = Restore { repository, backup: backup.id, path, snapshot, from, losses, progress };
+        let restore =
+            Restore { repository, backup: backup.id, path, snapshot, from, losses, progress, sends_samples: false };
         let (mut size, mut blocks) = (0, BTreeMap::new());
         let taking = async {
             while let Some(record) = records.recv().await {

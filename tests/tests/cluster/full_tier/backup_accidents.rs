@@ -154,9 +154,10 @@ fn hold_up(pack: &Path) -> impl FnOnce() {
 fn a_restore_resumes_gets_past_lost_data_and_needs_no_cluster() {
     let mut cluster = Cluster::start();
     let (_, operator, bucket, image) = begin(&cluster, 0);
-    // Each page gets a pack of its own, so a restore can be held up behind the first.
-    for page in 0..2 {
-        overwrite(&image, page << 26, &noise(page, 65_536));
+    // The last page gets a pack of its own, so a restore can be held up behind the others. Of 18 pages, it samples the even ones first.
+    const LAST_PAGE: u64 = 17;
+    for pages in [0..LAST_PAGE, LAST_PAGE..LAST_PAGE + 1] {
+        pages.for_each(|page| overwrite(&image, page << 26, &noise(page, 65_536)));
         operator.ok("run offsite vms/web");
     }
     symlink("disk.raw", image.with_file_name("current")).unwrap();
@@ -213,7 +214,7 @@ fn a_restore_resumes_gets_past_lost_data_and_needs_no_cluster() {
     let lost = &serde_json::from_slice::<Value>(&salvaged.stdout).unwrap()["lost"];
     assert_eq!(
         (salvaged.status.code(), lost),
-        (Some(1), &json!([{ "path": IMAGE, "offset": 1 << 26, "bytes": 65_536 }]))
+        (Some(1), &json!([{ "path": IMAGE, "offset": LAST_PAGE << 26, "bytes": 65_536 }]))
     );
-    assert_eq!(target.metadata().unwrap().len(), (1 << 26) + 65_536);
+    assert_eq!(target.metadata().unwrap().len(), (LAST_PAGE << 26) + 65_536);
 }

@@ -8,6 +8,7 @@ mod outages;
 mod protection;
 mod requests;
 mod services;
+mod vms;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -24,10 +25,11 @@ enum Subject {
     SpaceAndBackups,
     Gateways,
     ProtectedVms,
+    Vms,
 }
 
 /// Without `weft_`.
-const SHOWN_BY: [(Subject, &str); 8] = [
+const SHOWN_BY: [(Subject, &str); 9] = [
     (
         Subject::Requests,
         "node_reads node_writes node_flushes node_local_reads node_read_bytes node_written_bytes node_read_seconds node_write_seconds
@@ -61,6 +63,11 @@ const SHOWN_BY: [(Subject, &str); 8] = [
          gateway_service_requests_per_second gateway_service_received_bytes_per_second gateway_service_sent_bytes_per_second",
     ),
     (Subject::ProtectedVms, "ha_vm_running ha_vm_down ha_vm_standbys"),
+    (
+        Subject::Vms,
+        "vm_own_bytes vm_snapshots_bytes vm_shared_bytes vm_reads_per_second vm_writes_per_second vm_read_bytes_per_second
+         vm_written_bytes_per_second",
+    ),
 ];
 
 fn families(is_wanted: impl Fn(Subject) -> bool) -> BTreeSet<String> {

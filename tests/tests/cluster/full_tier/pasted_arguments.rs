@@ -36,7 +36,7 @@ fn a_pasted_argument_is_refused_with_the_cause_and_changes_nothing() {
         ("image|delete|vms/web/a.raw\r|--yes", "ends with a carriage return"),
         ("volume|delete|vms/|--yes", "there is no volume `vms/`"),
         ("snapshot|create|vms|tuesday\u{a0}", "begins or ends with a blank"),
-        ("snapshot|list|vms/web", "the volume name `vms/web` contains `/`"),
+        ("snapshot|info|vms/web|monday", "the volume name `vms/web` contains `/`"),
         ("snapshot|roll-back|vms|monday|--yes|–dry-run", "type --dry-run by hand"),
         ("snapshot|roll-back|vms|monday|vms/web/a.raw|--yes", "write /web/a.raw"),
         ("snapshot|roll-back|vms|monday|MOUNT/web/a.raw|--yes", "snapshot `monday` does not hold"),

@@ -1,6 +1,7 @@
 //! The page of the monitor in a real browser (docs/WEB-PAGE.md).
 
 mod browser;
+mod vms;
 
 use super::monitor::Monitor;
 use browser::Browser;
@@ -223,6 +224,8 @@ fn the_page_says_what_fits_and_which_disk_to_replace_and_keeps_its_history() {
     browser.wait_for("!!document.querySelector('#day-charts path.writes')?.getAttribute('d')");
     go_to(browser, "Volumes");
     browser.wait_for_text("#volumes-table", "in about 6 hours");
+    let told = cluster.ok(&["volume", "space", "--state-dir", state.to_str().unwrap()]);
+    assert!(told.contains("768 MiB") && told.contains("within 7 h"), "{told}");
 
     the_shown_command_replaces_a_missing_disk(&cluster, browser);
 }

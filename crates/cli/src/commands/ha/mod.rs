@@ -144,7 +144,18 @@ async fn connect(context: Context<'_>, volume: &str) -> Outcome<Client> {
     Client::connect(&options, volume, PROGRAM).await.doing(format!("open volume `{volume}`"))
 }
 
-fn protected(context: Context<'_>) -> Outcome<Vec<VmState>> {
+/// # Errors
+/// When the cluster does not answer.
+pub fn unprotect(context: Context<'_>, vm: &VmState) -> Outcome {
+    block_on(async {
+        closing(connect(context, &vm.volume).await?, async |client| protect::remove_record(client, &vm.name).await)
+            .await
+    })
+}
+
+/// # Errors
+/// When the cluster does not answer.
+pub fn protected(context: Context<'_>) -> Outcome<Vec<VmState>> {
     let admin = context.connect()?;
     if admin.is_client() {
         crate::rights::say_only_own_volumes(context.cluster);

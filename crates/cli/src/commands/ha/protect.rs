@@ -341,12 +341,17 @@ fn with_vm(
     block_on(async { closing(connect(context, &vm.volume).await?, async |client| work(client, vm).await).await })
 }
 
+pub async fn remove_record(client: &Client, name: &str) -> Outcome {
+    let change = async |record: &mut Option<Vm>| *record = None;
+    store::update(client, name, change).await.doing(format!("remove VM {name}"))?;
+    end_apart(client, name, &read(client).await?.0).await?;
+    store::record_event(client, EventKind::VmChanged, format!("VM {name} is no longer protected")).await;
+    Ok(())
+}
+
 pub fn remove(context: Context<'_>, name: &str) -> Outcome {
     with_vm(context, (name, Which::LeftOver), async |client, vm| {
-        let change = async |record: &mut Option<Vm>| *record = None;
-        store::update(client, name, change).await.doing(format!("remove VM {name}"))?;
-        end_apart(client, name, &read(client).await?.0).await?;
-        store::record_event(client, EventKind::VmChanged, format!("VM {name} is no longer protected")).await;
+        remove_record(client, name).await?;
         context.audience.show(&vm, |vm| {
             format!("VM {name} of volume {} is no longer protected; it is neither started nor stopped", vm.volume)
         })

@@ -127,7 +127,7 @@ pub fn files(context: Context<'_>, directory: Directory<'_>, arguments: &FilesAr
     let (backup, tree) = block_on(async {
         let repository = directory.open(&settings).await?;
         let backup = match (&arguments.backup, &place) {
-            (None, Some(place)) => choose(&repository, name, place, None, None).await?,
+            (None, Some(place)) => choose(&repository, name, place, (None, None), None).await?,
             (id, _) => {
                 let id = find(&repository, name, id.as_deref().unwrap_or_default()).await?;
                 summary_of(&repository.list().await.map_err(failure)?, id)?.clone()

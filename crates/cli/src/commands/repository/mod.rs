@@ -4,6 +4,7 @@ mod init;
 mod inside;
 mod inspect;
 mod mount;
+mod patterns;
 mod prune;
 pub mod removed_node;
 mod restore;
@@ -14,6 +15,7 @@ mod waive;
 
 use super::Context;
 use crate::commands::schedule::parse_interval;
+use crate::moment::Moment;
 use crate::place::Place;
 use crate::sessions::until_interrupted;
 use clap::{Args, Subcommand};
@@ -71,6 +73,8 @@ enum BackupCommand {
     Files(inspect::FilesArguments),
     /// Show the backups of a repository as read-only files, until it is unmounted; needs no cluster
     Mount(mount::Arguments),
+    /// Copy files out of a guest in a backup, with libguestfs; needs no cluster
+    Extract(mount::extract::Arguments),
     /// Restore a backup, or one image of it, into a volume or a local file
     Restore(restore::Arguments),
     /// Check that all data of the backups exist and decrypt; needs no cluster
@@ -104,6 +108,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
             | BackupCommand::List(_)
             | BackupCommand::Files(_)
             | BackupCommand::Mount(_)
+            | BackupCommand::Extract(_)
             | BackupCommand::Restore(_)
             | BackupCommand::Verify(_)
     );
@@ -123,6 +128,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
         BackupCommand::Prune(arguments) => prune::run(context, directory, arguments),
         BackupCommand::Files(arguments) => inspect::files(context, directory, arguments),
         BackupCommand::Mount(arguments) => mount::run(context, directory, arguments),
+        BackupCommand::Extract(arguments) => mount::extract::run(context, directory, arguments),
         BackupCommand::Protect(arguments) => prune::protect(context, directory, arguments, true),
         BackupCommand::Unprotect(arguments) => prune::protect(context, directory, arguments, false),
         BackupCommand::Passphrase(arguments) => init::change_passphrase(context, directory, arguments),
@@ -144,22 +150,32 @@ async fn find(repository: &Repository, name: &str, id: &str) -> Outcome<BackupId
     })
 }
 
-/// The backup with this id, or else the newest that holds the place. `cluster` is the id of the one that the command works in.
+/// The backup with this id, or else the newest up to the date that holds the place. `cluster` is the id of the one that the command works in.
 async fn choose(
     repository: &Repository,
     name: &str,
     place: &Place,
-    id: Option<&str>,
+    (id, date): (Option<&str>, Option<Moment>),
     cluster: Option<&str>,
 ) -> Outcome<Summary> {
-    let listing = repository.list().await.map_err(failure)?;
+    let mut listing = repository.list().await.map_err(failure)?;
+    let holds = |backup: &&Summary| backup.origin.volume == place.volume && place.path.is_within(&backup.origin.path);
+    if let Some(date) = date {
+        let oldest = listing.backups.iter().filter(holds).map(|backup| backup.taken.seconds).min();
+        if let Some(oldest) = oldest.filter(|oldest| *oldest >= date.end.as_second()) {
+            let [until, oldest] = [date.end.as_second(), oldest].map(units::utc);
+            return Err(Failure::input(format!(
+                "{place} has no backup from before {until} UTC: its oldest is of {oldest} UTC"
+            )));
+        }
+        listing.keep_before(date.end);
+    }
     let found = match id {
         Some(id) => Some(summary_of(&listing, find(repository, name, id).await?)?),
         None => {
             weft_repository::choose(&listing, &place.volume, &place.path, cluster, Timestamp::now()).map_err(failure)?
         }
     };
-    let holds = |backup: &&Summary| backup.origin.volume == place.volume && place.path.is_within(&backup.origin.path);
     let backup = found.filter(holds).ok_or_else(|| {
         Failure::input(format!(
             "no such backup holds all of {place}: name a path that `weft backup list {name}` shows, or one below it"

@@ -2,6 +2,8 @@
 
 use super::settings::Directory;
 use super::{Context, Row, block_on, choose, failure, with_bar};
+use crate::commands::vm;
+use crate::moment::Moment;
 use crate::place::Place;
 use crate::sessions::{Sessions, until_interrupted};
 use serde_json::{Value, json};
@@ -21,7 +23,7 @@ use weft_backup::{Arrival, Error, QUEUED_RECORDS, Record, TreePath};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::Target;
 use weft_repository::{Browser, Losses, Origin, Progress, Repository, Summary};
-use weft_volume::Volume;
+use weft_volume::{EventKind, Volume};
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 /// `--json` has all.
@@ -37,6 +39,12 @@ pub struct Arguments {
     /// Id of the backup [default: the newest]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
+    /// The newest backup up to this day or time, in UTC: tuesday, 2026-03-01, "2026-03-01 18:00", or an age such as 12h
+    #[arg(long, value_parser = Moment::parse, conflicts_with = "backup")]
+    date: Option<Moment>,
+    /// Restore to this new path, as a VM with its own name, UUID and MAC addresses, and with its network links down
+    #[arg(long, value_name = "VOLUME/NEW", conflicts_with_all = ["to_volume", "name", "output"])]
+    to: Option<OsString>,
     /// Volume to restore into [default: the one with the same name]
     #[arg(long, value_name = "VOLUME")]
     to_volume: Option<String>,
@@ -63,15 +71,26 @@ struct Restore<'a> {
     place: &'a Place,
     losses: Losses,
     skips_lost: bool,
+    sends_samples: bool,
     reserve: Reserve,
+    /// Where it becomes a VM of its own.
+    to: Option<&'a Place>,
 }
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (place, settings) = (Place::parse(&arguments.place)?, directory.load(&arguments.repository)?);
     arguments.name.as_deref().map(snapshots::check_name).transpose()?;
+    let to = arguments.to.as_deref().map(Place::parse).transpose()?;
+    if to.is_some() && place.path.is_root() {
+        return Err(Failure::input(
+            "--to takes one VM or image: name its path, or use --to-volume for the whole volume",
+        ));
+    }
     let choose = async |cluster: Option<&str>| {
         let repository = directory.open(&settings).await?;
-        let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref(), cluster).await?;
+        let backup =
+            choose(&repository, &arguments.repository, &place, (arguments.backup.as_deref(), arguments.date), cluster)
+                .await?;
         super::run::warn_if_empty(&backup);
         if let Some(lack) = super::run::left_out_of(&backup, &place.path)
             && backup.left_out().any(|file| *file == place.path)
@@ -84,14 +103,19 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             place: &place,
             losses: Losses::default(),
             skips_lost: arguments.skip_lost,
+            sends_samples: arguments.output.is_none(),
             reserve: if arguments.force { Reserve::Use } else { Reserve::Keep },
+            to: to.as_ref(),
         })
     };
     match &arguments.output {
         Some(path) => block_on(async { choose(None).await?.to_file(context, path).await }),
         None => {
-            let name = arguments.to_volume.as_ref().unwrap_or(&place.volume);
+            let name = arguments.to_volume.as_ref().unwrap_or(&to.as_ref().unwrap_or(&place).volume);
             Sessions::new(context, "weft backup")?.in_volume(name, async |volume| {
+                if let Some(to) = to.as_ref().filter(|_| !arguments.abandon) {
+                    vm::clone::check_target(volume, to).await?;
+                }
                 let restore = until_interrupted(async {
                     let here = Origin::of(volume, name, &place.path).await.map_err(failure)?;
                     choose(Some(here.cluster())).await
@@ -131,6 +155,7 @@ impl Restore<'_> {
             from,
             losses,
             progress,
+            sends_samples: self.sends_samples,
         }
     }
 
@@ -245,6 +270,20 @@ impl Restore<'_> {
         self.report(context, done, &format!("restored {} to {}", self.source(), path.display()))
     }
 
+    async fn as_own_vm(&self, context: Context<'_>, volume: &Volume, snapshot: &str, to: &Place) -> Outcome {
+        let path = self.place.path.in_snapshot(&snapshots::find(volume, snapshot).await?);
+        let source = Place::new(&to.volume, &crate::place::parse_path(path)?);
+        let next = vm::clone::of_restored(volume, &source, to).await.map_err(|why| {
+            Failure::failed(format!(
+                "{why}; the restored files stay in {source}, where `weft image clone` can take them"
+            ))
+        })?;
+        // The clone has the data, so its deletion then frees them.
+        volume.delete_snapshot(snapshot).await.doing(format!("delete snapshot `{snapshot}`"))?;
+        let done = json!({ "backup": Row::of(&self.backup), "of": to.to_string(), "snapshot": null, "live": true });
+        self.report(context, done, &format!("restored {} to {to}\n{next}", self.source()))
+    }
+
     async fn to_volume(
         &self,
         context: Context<'_>,
@@ -255,6 +294,7 @@ impl Restore<'_> {
         // With its own id, the whole backup can be the base of the next one. A part, or one with gaps, must not have that id.
         let keeps_id = *path == self.backup.origin.path
             && !self.skips_lost
+            && self.to.is_none()
             && !here.iter().any(|other| other.id == self.backup.snapshot.id);
         let id = if keeps_id { self.backup.snapshot.id } else { self.backup.id.mark(snapshots::random_id()?) };
         let numbered = (1..).map(|number| {
@@ -286,6 +326,12 @@ impl Restore<'_> {
             );
         }
         received?;
+        let target = self.to.map_or_else(|| format!("snapshot {name}"), Place::to_string);
+        let what = format!("{} was restored to {target}", self.source());
+        weft_backup::record_event(volume, EventKind::BackupRestored, &what).await;
+        if let Some(to) = self.to {
+            return self.as_own_vm(context, volume, &name, to).await;
+        }
 
         let (live, target) = (is_vacant(volume, path).await?, Place::new(volume_name, path));
         let snapshot = snapshots::find(volume, &name).await?;

@@ -2,8 +2,8 @@
 
 use super::settings::{Directory, Schedule, Settings};
 use super::status::StatusRow;
-use super::{Context, Row, failure, inside, with_bar};
-use crate::commands::job_options::{At, Freeze, Limit, record_retention, required};
+use super::{Context, Row, failure, inside, patterns, with_bar};
+use crate::commands::job_options::{At, Freeze, Limit, after_removal, record_retention, required, subject};
 use crate::commands::schedule::{parse_interval, parse_limit, show_times};
 use crate::commands::{Consent, Decision, links};
 use crate::place::Place;
@@ -14,6 +14,8 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::num::NonZeroU64;
 use weft_backup::backups::Backup;
+use weft_backup::freeze::Guests;
+use weft_backup::pattern::{self, Origin};
 use weft_backup::status::Stored;
 use weft_backup::{Error, Interval, LongRetention, TreePath, snapshots};
 use weft_command::{Failure, Outcome, units};
@@ -38,7 +40,7 @@ pub struct Options {
 pub struct RunArguments {
     /// Name of the repository [default: all of this machine]
     repository: Option<String>,
-    /// Back up this volume, directory or file now [default: what is due]
+    /// Back up this volume, directory or file now, or each VM of a pattern such as 'vms/*' [default: what is due]
     #[arg(value_name = "VOLUME[/PATH]")]
     place: Option<OsString>,
     /// Back up this existing snapshot of the path instead of a new one
@@ -55,7 +57,7 @@ pub struct RunArguments {
 pub struct ScheduleArguments {
     /// Name of the repository
     repository: String,
-    /// A volume, or a directory or file in it
+    /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
     /// Interval between backups, for example 1h or 1d; required at first
@@ -76,6 +78,14 @@ pub struct ScheduleArguments {
     freeze: Freeze,
 }
 
+impl ScheduleArguments {
+    fn has_options(&self) -> bool {
+        let Self { repository: _, place: _, every, at, keep, verify_every, limit, freeze } = self;
+        [every.is_some(), at.is_given(), keep.is_some(), verify_every.is_some(), limit.is_given(), freeze.is_given()]
+            .contains(&true)
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Verification(Option<Interval>);
 
@@ -87,7 +97,7 @@ fn parse_verification(text: &str) -> Result<Verification, String> {
 pub struct RemoveArguments {
     /// Name of the repository
     repository: String,
-    /// A volume, or a directory or file in it
+    /// A volume, a directory or file in it, or a pattern such as 'vms/*' for each VM in a directory
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
     #[command(flatten)]
@@ -101,6 +111,10 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
     let (typed, settings, sessions) = (Place::parse(place)?, directory.load(name)?, Sessions::new(context, PROGRAM)?);
     sessions.in_volume(&typed.volume, async |volume| {
         let place = links::follow(volume, &typed).await?;
+        let mut paths = vec![place.path.clone()];
+        if place.path.is_pattern() && arguments.snapshot.is_none() {
+            paths = pattern::Job::Backup(name.clone()).covered(volume, &place.path).await?.into_iter().collect();
+        }
         let snapshot = match &arguments.snapshot {
             Some(name) => Some(snapshots::find(volume, name).await?),
             None => None,
@@ -111,53 +125,63 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
                 Place::new(&place.volume, &other)
             )));
         }
-        let (backup, progress) = (Backup::of(volume, name, &place.path).await?, Progress::default());
         inside::refuse(&sessions, &settings.location).await?;
         let repository = &until_interrupted(directory.open(&settings)).await?;
-        let job = Job {
-            repository,
-            volume,
-            volume_name: &place.volume,
-            backup: &backup,
-            snapshot: snapshot.as_ref(),
-            unless_within: None,
-            starts_over: arguments.start_over,
-            limit_bytes_per_second: arguments.options.limit,
-            progress: &progress,
-        };
-        let guests = sessions.guests();
-        let running = async { Ok(job.run(arguments.options.freeze.then_some(&guests)).await) };
-        let made = match with_bar(&progress, &place.to_string(), until_interrupted(running)).await? {
-            Err(weft_repository::Error::Volume(Error::UnderWay)) => {
-                return Err(Failure::failed(format!(
-                    "another backup of {place} to {name} is under way: wait for it, and try again"
-                )));
+        let (guests, mut made, mut troubles) = (sessions.guests(), Vec::new(), Vec::new());
+        for path in &paths {
+            let (backup, progress) = (Backup::of(volume, name, path).await?, Progress::default());
+            let job = Job {
+                repository,
+                volume,
+                volume_name: &place.volume,
+                backup: &backup,
+                snapshot: snapshot.as_ref(),
+                unless_within: None,
+                starts_over: arguments.start_over,
+                limit_bytes_per_second: arguments.options.limit,
+                progress: &progress,
+            };
+            let of = Place::new(&place.volume, path);
+            let running = async { Ok(run_by_hand(&job, &of, arguments.options.freeze.then_some(&guests)).await) };
+            match with_bar(&progress, &of.to_string(), until_interrupted(running)).await? {
+                // One broken VM holds up no other.
+                Err(why) if place.path.is_pattern() => troubles.push(format!("{of}: {why}")),
+                backups => {
+                    made.extend(backups?);
+                    troubles.extend(made.last().and_then(Summary::lack));
+                    links::warn_of_outside(volume, path, "is not backed up").await;
+                }
             }
-            made => made.map_err(failure)?,
-        };
-        let origin = &job.origin().await.map_err(failure)?;
-        warn_of_damage(
-            &place,
-            &Upkeep { repository, volume, backup: &backup, origin }.record().await.map_err(failure)?,
-        );
-        backup.report(volume, None).await?;
+        }
         links::tell_if_followed(&typed, &place);
-        links::warn_of_outside(volume, &place.path, "is not backed up").await;
         show_made(context, &made)?;
-        let lacks = made
-            .last()
-            .and_then(Summary::lack)
-            .into_iter()
-            .chain(lacking_bases(directory, (&place.volume, volume), &[(name, &place.path)]).await?);
-        fail_with(&lacks.collect::<Vec<_>>())
+        let paths: Vec<_> = paths.into_iter().map(|path| (name, path)).collect();
+        fail_with(&[troubles, lacking_bases(directory, (&place.volume, volume), &paths).await?].concat())
     })
+}
+
+async fn run_by_hand(job: &Job<'_>, place: &Place, guests: Option<&impl Guests>) -> Outcome<Vec<Summary>> {
+    let Job { repository, volume, backup, .. } = *job;
+    let made = match job.run(guests).await {
+        Err(weft_repository::Error::Volume(Error::UnderWay)) => {
+            let name = &backup.repository;
+            return Err(Failure::failed(format!(
+                "another backup of {place} to {name} is under way: wait for it, and try again"
+            )));
+        }
+        made => made.map_err(failure)?,
+    };
+    let origin = &job.origin().await.map_err(failure)?;
+    warn_of_damage(place, &Upkeep { repository, volume, backup, origin }.record().await.map_err(failure)?);
+    backup.report(volume, None).await?;
+    Ok(made)
 }
 
 /// Why the newest backups of these paths, each in its repository, could not be restored by themselves.
 async fn lacking_bases(
     directory: Directory<'_>,
     (name, volume): (&str, &Volume),
-    made: &[(&String, &TreePath)],
+    made: &[(&String, TreePath)],
 ) -> Outcome<Vec<String>> {
     let mut with_bases = Vec::new();
     for (repository, path) in made {
@@ -248,11 +272,20 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
         let mut backed_up = Vec::new();
         let runs = async {
             for (name, settings) in &all {
-                for schedule in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
+                let mut schedules = Vec::new();
+                for stored in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
+                    match patterns::expand(volume, (name, settings), stored).await {
+                        Ok(expanded) => schedules.extend(expanded),
+                        Err(why) => {
+                            troubles.push(format!("{} to {name}: {why}", Place::new(volume_name, &stored.path)))
+                        }
+                    }
+                }
+                for schedule in &schedules {
                     let before = made.len();
                     let outcome =
                         run_schedule(&sessions, volume, (directory, name, settings), schedule, &mut made).await;
-                    backed_up.extend((made.len() > before).then_some((name, &schedule.path)));
+                    backed_up.extend((made.len() > before).then(|| (name, schedule.path.clone())));
                     let place = Place::new(volume_name, &schedule.path);
                     troubles.extend(outcome.err().map(|why| format!("{place} to {name}: {why}")));
                 }
@@ -275,7 +308,9 @@ async fn run_schedule(
     made: &mut Vec<Summary>,
 ) -> Outcome {
     let scheduled = |backup: &mut Backup| {
-        backup.every = backup.every.or(Some(schedule.every));
+        if backup.every.is_none() {
+            (backup.every, backup.origin) = (Some(schedule.every), schedule.origin);
+        }
         backup.verify_every = backup.verify_every.or(schedule.verify_every);
         backup.add_host(weft_client::host_name());
     };
@@ -368,7 +403,9 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
     }
     Sessions::new(context, PROGRAM)?.in_volume(&typed.volume, async |volume| {
         let place = links::follow(volume, &typed).await?;
-        let old = settings.schedules.iter().find(|old| old.volume == place.volume && old.path == place.path);
+        let own = settings.schedules.iter().find(|old| old.volume == place.volume && old.path == place.path);
+        let old = own.or_else(|| patterns::covering(&settings, &place));
+        let origin = if own.is_none() && old.is_some() && !arguments.has_options() { Origin::Inherited } else { Origin::Own };
         let every = required(arguments.every, old.map(|it| it.every), "--every, for example 1d")?;
         let keep = arguments.keep.clone().or_else(|| old?.keep.clone()).filter(|_| !settings.append_only);
         let keeps = match (&keep, settings.append_only) {
@@ -387,18 +424,24 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
             verify_every: arguments.verify_every.map_or(stored_verification, |given| given.0),
             limit_bytes_per_second: arguments.limit.over(old.and_then(|it| it.limit_bytes_per_second)),
             freeze: arguments.freeze.over(old.is_some_and(|it| it.freeze)),
+            origin,
         };
-        snapshots::check_schedulable(volume, &place.path).await?;
-        let stored = Backup::of(volume, name, &place.path).await?;
-        settings.identity.iter().try_for_each(|identity| stored.check_repository(identity))?;
-        let repository_id = settings.identity.clone().or(stored.repository_id.clone());
-        let mut backup = Backup { every: Some(every), verify_every: schedule.verify_every, repository_id, ..stored.clone() };
-        backup.add_host(weft_client::host_name());
-        let is_changed = backup != stored || old != Some(&schedule);
-        if is_changed {
-            backup.store(volume).await?;
+        let is_new_here = origin == Origin::Own && own != Some(&schedule);
+        let covered = if place.path.is_pattern() {
+            patterns::expand(volume, (name, &settings), &schedule).await?
+        } else {
+            snapshots::check_schedulable(volume, &place.path).await?;
+            pattern::Job::Backup(name.clone()).end_exemption(volume, &place.path).await?;
+            vec![schedule.clone()]
+        };
+        let mut is_changed = is_new_here;
+        for schedule in &covered {
+            is_changed |= patterns::record(volume, (name, &settings), schedule).await?;
+        }
+        if is_new_here {
             replace_schedule(directory, name, &place, Some(schedule.clone()))?;
         }
+        let backup = Backup::of(volume, name, &place.path).await?;
         if let Some(keep) = &schedule.keep {
             let kept = old.and_then(|it| it.keep.as_ref()).map(|it| &it.0);
             record_retention(context, &format!("the backups of {place} in {name}"), kept, &keep.0);
@@ -407,7 +450,7 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         context.audience.show(&StatusRow::of(&place.volume, volume, backup).await?, |_| {
-            let every = show_times(every, at.as_ref());
+            let (place, every) = (subject(&place), show_times(every, at.as_ref()));
             format!("{place} is backed up to {name} every {every} {keeps}\nthe schedule is stored on this machine: for redundancy, set it up on two\nunless `weft cluster deploy` has, enable the timer on this machine: systemctl enable --now weft-backup.timer")
         })
     })
@@ -442,12 +485,25 @@ pub fn remove(context: Context<'_>, directory: Directory<'_>, arguments: &Remove
         let place = links::among(volume, &typed, all.iter().map(|backup| &backup.path)).await?;
         let backup = Backup::of(volume, name, &place.path).await?;
         let was_scheduled = replace_schedule(directory, name, &place, None)? || was_scheduled;
-        backup.remove(volume).await?;
-        if !was_scheduled && !all.contains(&backup) {
+        let (job, mut next) = (pattern::Job::Backup(name.clone()), String::new());
+        let inherited = patterns::inherited(volume, name, &place.path).await?;
+        if place.path.is_pattern() {
+            job.end_exemptions(volume, &place.path).await?;
+        } else if backup.origin == Origin::Inherited {
+            job.exempt(volume, &place.path).await?;
+        }
+        let has_pattern = directory.find(name)?.is_some_and(|settings| patterns::covering(&settings, &place).is_some());
+        if has_pattern || backup.origin == Origin::Inherited {
+            next = after_removal(backup.origin, &format!("weft backup schedule {name} {place}"));
+        }
+        for backup in inherited.iter().chain([&backup]) {
+            backup.remove(volume).await?;
+        }
+        if !was_scheduled && inherited.is_empty() && !all.contains(&backup) {
             return Err(Failure::input(format!("{place} has no backups to {name}: see `weft backup status`")));
         }
         context.audience.show(&json!({ "of": place.to_string(), "repository": name }), |_| {
-            format!("ended the backups of {place} to {name}; those in the repository stay\ntype the same on other machines that have this schedule")
+            format!("ended the backups of {place} to {name}; those in the repository stay\ntype the same on other machines that have this schedule{next}")
         })
     })
 }
@@ -462,7 +518,8 @@ fn check_remove(context: Context<'_>, directory: Directory<'_>, name: &str, type
         let backup = Backup::of(volume, name, &place.path).await?;
         crate::commands::dry_run::check_may_write(volume, &format!("end the backups of {place}")).await?;
         backup.check_idle(volume).await?;
-        if is_scheduled(typed) || is_scheduled(&place) || all.contains(&backup) {
+        let has_inherited = !patterns::inherited(volume, name, &place.path).await?.is_empty();
+        if is_scheduled(typed) || is_scheduled(&place) || has_inherited || all.contains(&backup) {
             return Ok(());
         }
         Err(Failure::input(format!("{place} has no backups to {name}: see `weft backup status`")))

@@ -45,6 +45,9 @@ pub struct Schedule {
     pub freeze: bool,
     #[serde(default = "usual_verification")]
     pub verify_every: Option<Interval>,
+    /// Only a VM's own schedule is stored.
+    #[serde(skip)]
+    pub origin: weft_backup::pattern::Origin,
 }
 
 pub fn usual_verification() -> Option<Interval> {

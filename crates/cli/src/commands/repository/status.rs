@@ -65,6 +65,17 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
             });
         }
         let stored = Stored::read_settings(volume).await?;
+        // Only root can read this machine's schedules.
+        for repository in directory.names().unwrap_or_default() {
+            let schedules =
+                directory.find(&repository).ok().flatten().into_iter().flat_map(|settings| settings.schedules);
+            rows.extend(schedules.filter(|it| it.volume == name && it.path.is_pattern()).map(|pattern| StatusRow {
+                of: Place::new(name, &pattern.path).to_string(),
+                repository: repository.clone(),
+                every_seconds: Some(pattern.every),
+                status: Status { age_seconds: None, verified_age_seconds: None, trouble: None },
+            }));
+        }
         for (backup, unknown) in all {
             // Also of backups by hand, about which health is silent.
             let (lack, mut row) =
@@ -80,6 +91,7 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
             let every = row.every_seconds.map_or_else(|| "by hand".to_owned(), show_interval);
             let age = row.status.age_seconds.map_or_else(|| "none yet".to_owned(), units::seconds);
             let verified = row.status.verified_age_seconds.map_or_else(|| "not yet".to_owned(), units::seconds);
+            let [age, verified] = if row.of.ends_with("/*") { ["-"; 2].map(str::to_owned) } else { [age, verified] };
             table.row([row.of.clone(), row.repository.clone(), every, age, verified]);
         }
         table.finish()

@@ -47,6 +47,34 @@ impl Replacing {
         self.consent.dry_run
     }
 
+    const fn fate(self) -> (Replaced, &'static str) {
+        if self.discard { (Replaced::Discard, "is lost") } else { (Replaced::Keep, "is kept as a snapshot") }
+    }
+
+    /// # Errors
+    /// When the files are needed as they are; in a dry run, when the cluster would refuse the rollback.
+    pub async fn check(self, context: Context<'_>, volume: &Volume, place: &Place, snapshot: &Snapshot) -> Outcome {
+        dry_run::check_may_write(volume, &format!("roll {place} back")).await?;
+        Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
+        let dependents = Dependents::of_roll_back(volume, snapshot, &place.path).await?;
+        crate::commands::image_change::refuse_dependents(dependents, &place.to_string(), "rolled back")?;
+        if self.is_dry_run() {
+            let kept_as = snapshots::name_to_keep(volume, snapshot, &place.path, self.fate().0).await?;
+            check(context, place, snapshot, kept_as)?;
+        }
+        Ok(())
+    }
+
+    /// One question for several rollbacks. `what` is as for [`Consent::decide`].
+    ///
+    /// # Errors
+    /// Without consent.
+    pub fn decide_for_all(self, context: Context<'_>, what: &str) -> Outcome<Option<Replaced>> {
+        let (replaced, fate) = self.fate();
+        let decision = self.consent.decide(context, &format!("{what} (what is there now {fate})"))?;
+        Ok((decision == Decision::Proceed).then_some(replaced))
+    }
+
     /// `None`: nothing is to be done.
     ///
     /// # Errors
@@ -58,19 +86,11 @@ impl Replacing {
         place: &Place,
         snapshot: &Snapshot,
     ) -> Outcome<Option<Replaced>> {
-        let (replaced, fate) =
-            if self.discard { (Replaced::Discard, "is lost") } else { (Replaced::Keep, "is kept as a snapshot") };
+        let (replaced, fate) = self.fate();
         let (name, taken) = (&snapshot.name, units::utc(snapshot.taken.seconds));
         let doubt = if snapshot.doubtful { "the doubtful " } else { "" };
         let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
-        dry_run::check_may_write(volume, &format!("roll {place} back")).await?;
-        Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
-        let dependents = Dependents::of_roll_back(volume, snapshot, &place.path).await?;
-        crate::commands::image_change::refuse_dependents(dependents, &place.to_string(), "rolled back")?;
-        if self.is_dry_run() {
-            let kept_as = snapshots::name_to_keep(volume, snapshot, &place.path, replaced).await?;
-            check(context, place, snapshot, kept_as)?;
-        }
+        self.check(context, volume, place, snapshot).await?;
         let decision = self.consent.decide(context, &what)?;
         warn_of_outside_in(volume, snapshot, &place.path, "is not rolled back").await;
         if let Some(target) = links::target_of(volume, &place.path).await? {

@@ -33,7 +33,7 @@ use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{
     NamePath, NewName, NewSnapshot, SNAPSHOTS_DIRECTORY, SealInto, Snapshot, SnapshotChange, SnapshotMark,
 };
-use weft_types::limits::{MAX_SNAPSHOT_KEEPERS, MAX_SNAPSHOT_NAME_BYTES, MAX_SNAPSHOTS, SNAPSHOTS_PAGE};
+use weft_types::limits::{MAX_SNAPSHOT_KEEPERS, MAX_SNAPSHOT_NAME_BYTES, SNAPSHOTS_PAGE};
 use weft_types::map::VolumeRecord;
 use weft_types::{ErrorKind, EventKind, FeatureLevel, FileKind, InodeNumber, NodeId, SessionId, VolumeId};
 
@@ -113,11 +113,11 @@ fn check_new(space: &mut Space<'_, '_>, new: &NewSnapshot) -> Result<(), Fault> 
     if space.txn.get(&keys::snapshot(space.volume, &new.name))?.is_some() {
         return Err(ErrorKind::Exists.into());
     }
-    if space.txn.counter(&keys::snapshot_count(space.volume))? >= MAX_SNAPSHOTS {
-        return Err(ErrorKind::Invalid(format!(
-            "the volume has {MAX_SNAPSHOTS} snapshots, which is the most: delete some"
-        ))
-        .into());
+    let most = crate::replay::most_snapshots(crate::features::feature_level(space.txn)?);
+    if space.txn.counter(&keys::snapshot_count(space.volume))? >= most {
+        return Err(
+            ErrorKind::Invalid(format!("the volume has {most} snapshots, which is the most: delete some")).into()
+        );
     }
     place_of(space, &new.name).map(drop)
 }

@@ -79,6 +79,15 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         {
             Err(refused("this needs the administrator's identity"))
         }
+        // A client may back up and restore. These events displace only each other.
+        ControlRequest::Mutate {
+            mutation:
+                Mutation::Snapshots(SnapshotChange::Event {
+                    kind: weft_types::EventKind::BackupMade | weft_types::EventKind::BackupRestored,
+                    ..
+                }),
+            ..
+        } => Ok(()),
         ControlRequest::Mutate {
             mutation:
                 Mutation::Snapshots(

@@ -84,6 +84,13 @@ impl Names {
             let why = "this program is older than the cluster: install the cluster's release".to_owned();
             return ControlReply::Namespace(Box::new(Err(ErrorKind::Refused(why))));
         }
+        // A node of the last release could not decode the log entry.
+        if let Command::Mutate { mutation: Mutation::Snapshots(SnapshotChange::Event { kind, .. }), .. } = &command
+            && !self.group.read(|view| read::feature_level(view)).is_ok_and(|used| kind.is_known_at(used))
+        {
+            let why = "not every node runs this release yet".to_owned();
+            return ControlReply::Namespace(Box::new(Err(ErrorKind::Refused(why))));
+        }
         let wrap = |command| if tenant.is_some() { Command::WithinRoom(Box::new(command)) } else { command };
         let reply = self.leader.mutate(command, wrap).await;
         self.watches.mutated();

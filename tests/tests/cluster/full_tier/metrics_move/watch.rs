@@ -157,6 +157,11 @@ impl Watch {
         self.last = Some(scrape);
     }
 
+    /// Makes the monitor read the VMs now, as a visit of their page does.
+    pub fn ask_for_vms(&self) {
+        self.monitor.body("/vms.json");
+    }
+
     /// As of the last step.
     pub fn value(&self, selector: &str) -> f64 {
         self.last.as_ref().and_then(|last| last.sum(&format!("weft_{selector}"))).expect(selector)

@@ -64,12 +64,14 @@ const fn beside(inode: u64, number: usize) -> u64 {
     (inode >> 32 << 32) + number as u64 + 1
 }
 
+pub fn directory_of(backup: &Summary) -> OsString {
+    let taken = jiff::Timestamp::from_second(backup.taken.seconds).unwrap_or_default();
+    format!("{}_{}", taken.strftime("%Y-%m-%d_%H%M%S"), backup.id.short()).into()
+}
+
 impl Backups {
     pub fn new(repository: Repository, all: Vec<Summary>) -> Self {
-        let named = |backup: Summary| {
-            let taken = jiff::Timestamp::from_second(backup.taken.seconds).unwrap_or_default();
-            (format!("{}_{}", taken.strftime("%Y-%m-%d_%H%M%S"), backup.id.short()).into(), backup)
-        };
+        let named = |backup: Summary| (directory_of(&backup), backup);
         Self { browser: Browser::new(repository), all: all.into_iter().map(named).collect() }
     }
 

@@ -1,5 +1,6 @@
 //! `weft backup mount`: mounts the backups of a repository, and serves the kernel's requests until it is unmounted.
 
+pub mod extract;
 mod files;
 
 use super::settings::Directory;
@@ -28,6 +29,30 @@ pub struct Arguments {
     allow_other: bool,
 }
 
+fn config(repository: &str) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::RO,
+        MountOption::NoSuid,
+        MountOption::NoDev,
+        MountOption::FSName(format!("weft-backup:{repository}")),
+    ];
+    config
+}
+
+/// Until it is unmounted.
+async fn serve(backups: Rc<Backups>, mut requests: mpsc::Receiver<Job>) -> Outcome {
+    let mut under_way = JoinSet::new();
+    while let Some(job) = requests.recv().await {
+        under_way.spawn_local(job(Rc::clone(&backups)));
+        while under_way.try_join_next().is_some() {}
+        if under_way.len() >= REQUESTS_AT_ONCE {
+            under_way.join_next().await;
+        }
+    }
+    Ok(())
+}
+
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
     let point = mounts::normalize(&arguments.mountpoint);
@@ -40,13 +65,7 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     if !std::fs::read_dir(&point).is_ok_and(|mut entries| entries.next().is_none()) {
         return Err(Failure::input(format!("{shown} is no empty directory: create one for the mount")));
     }
-    let mut config = Config::default();
-    config.mount_options = vec![
-        MountOption::RO,
-        MountOption::NoSuid,
-        MountOption::NoDev,
-        MountOption::FSName(format!("weft-backup:{name}")),
-    ];
+    let mut config = config(name);
     if arguments.allow_other {
         config.acl = SessionACL::All;
         config.mount_options.push(MountOption::DefaultPermissions);
@@ -64,25 +83,14 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             ));
         }
         let (count, backups) = (all.len(), Rc::new(Backups::new(repository, all)));
-        let (jobs, mut requests) = mpsc::channel::<Job>(REQUESTS_AT_ONCE);
+        let (jobs, requests) = mpsc::channel::<Job>(REQUESTS_AT_ONCE);
         let _session = fuser::spawn_mount(Requests(jobs), &point, &config).doing(format!("mount {shown}"))?;
         context
             .audience
             .show(&json!({ "repository": name, "mountpoint": point.to_string_lossy(), "backups": count }), |_| {
                 format!("{count} backups of {name} are at {shown}: type `umount {shown}` or press Ctrl-C to end")
             })?;
-        let serve = async {
-            let mut under_way = JoinSet::new();
-            while let Some(job) = requests.recv().await {
-                under_way.spawn_local(job(Rc::clone(&backups)));
-                while under_way.try_join_next().is_some() {}
-                if under_way.len() >= REQUESTS_AT_ONCE {
-                    under_way.join_next().await;
-                }
-            }
-            Ok(())
-        };
-        if until_interrupted(serve).await.is_err() {
+        if until_interrupted(serve(backups, requests)).await.is_err() {
             // Also while a guest has a file open. For a user other than root, the end of the session unmounts.
             let _ = mounts::unmount(&point, UnmountFlags::DETACH);
         }
