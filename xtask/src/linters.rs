@@ -43,7 +43,7 @@ fn check_units() -> Result<(), String> {
         let mut units = Vec::new();
         for entry in fs::read_dir(workspace().join("crates/cli/package"))? {
             let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
-            if path.extension().is_some_and(|kind| kind == "service" || kind == "timer") {
+            if path.extension().is_some_and(|kind| kind == "service" || kind == "socket" || kind == "timer") {
                 let unit = copies.join(name.to_string_lossy().replace('@', "@vms"));
                 fs::write(&unit, fs::read_to_string(path)?.replace("/usr/bin/weft", "/bin/true"))?;
                 units.push(unit);

@@ -38,7 +38,9 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
 const DOCUMENTS: [&str; 4] = ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md"];
 const DOCUMENTS_DIRECTORY: &str = "usr/share/doc/weft";
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 20] = [
+const FILES: [(&str, &str); 22] = [
+    ("weft-devices.service", "usr/lib/systemd/system/weft-devices.service"),
+    ("weft-devices.socket", "usr/lib/systemd/system/weft-devices.socket"),
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),

@@ -109,6 +109,7 @@ const FOR_WORKLOADS: &[Tool] = &[
     tool("make", "make"),
     tool("faketime", "faketime"),
     tool("/sbin/cryptsetup", "cryptsetup-bin"),
+    tool("debootstrap", "debootstrap"),
     tool("qemu-storage-daemon", "qemu-system-common"),
     tool("gcc", "gcc"),
     tool("xz", "xz-utils"),

@@ -34,7 +34,7 @@ use output::Audience;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
-use weft_command::{Failure, Outcome, log};
+use weft_command::{Failure, Outcome, While, log};
 
 #[global_allocator]
 static ALLOCATOR: allocator::BySize = allocator::BySize;
@@ -132,6 +132,9 @@ enum Command {
     /// Answer the requests of a deployment, an upgrade or `weft doctor` on standard input
     #[command(hide = true)]
     ServerAgent,
+    /// Read pools and discard free blocks for the node, on the listening socket that is standard input
+    #[command(hide = true)]
+    DeviceService,
 }
 
 fn main() -> ExitCode {
@@ -178,6 +181,7 @@ fn run(context: Context<'_>, line: &CommandLine) -> Outcome {
         Command::Cluster(command) => commands::cluster::run(context, command),
         Command::Doctor(arguments) => commands::rollout::doctor(context, arguments),
         Command::ServerAgent => weft_deploy::agent::serve(context.cluster),
+        Command::DeviceService => weft_node::devices::service::serve().doing("serve the socket on standard input"),
         Command::Node(command) => commands::node::run(context, command),
         Command::Disk(command) => commands::disk::run(context, command),
         Command::Token(command) => commands::token::run(context, command),
@@ -208,7 +212,6 @@ fn run(context: Context<'_>, line: &CommandLine) -> Outcome {
 /// Daemons log what they do; a command for a person logs only what needs attention. `$WEFT_LOG` overrides both.
 fn log_to_standard_error(command: &Command) -> Outcome {
     use commands::{gateway::GatewayCommand, ha::HaCommand, node::NodeCommand};
-    use weft_command::While;
     let filter = match command {
         // A node reads its filter from its configuration.
         Command::Node(NodeCommand::Run(_)) => None,

@@ -65,6 +65,7 @@ const TABLE: &[(&str, &[Rule])] = &[
     ("dev start", &[]),
     ("dev status", &[]),
     ("dev stop", &[]),
+    ("device-service", &[]),
     ("disk add", &[Repeats]),
     ("disk drain", &[TakesSpace, Repeats]),
     ("disk list", &[]),

@@ -255,6 +255,13 @@ fn judge_directory(purpose: Use, found: &Directory, neighbour: Option<&Directory
         _ if neighbour.is_some() && is_new => failed(
             "it shares its file system with another disk, so its free space would count twice: use one disk for each",
         ),
+        _ if found.stack.has_unreadable_pool() && is_new => {
+            failed("it is on a pool whose free space cannot be read: check `lvs` and `dmsetup status`")
+        }
+        _ if found.stack.pool_kind().is_some() && purpose == Use::Metadata => warning(&format!(
+            "it is on {}, and the node stops when that pool is full: move it to a thick volume",
+            found.stack
+        )),
         _ if !TESTED_FILESYSTEMS.contains(&filesystem) => {
             warning(&format!("it is on {filesystem}, and Weft is tested only on ext4 and XFS"))
         }
@@ -270,6 +277,9 @@ fn judge_directory(purpose: Use, found: &Directory, neighbour: Option<&Directory
                 "it is on the root file system ({} free), which images and logs can fill for each other: give it one of its own",
                 units::bytes(found.free_bytes)
             ))
+        }
+        _ if !found.stack.layers.is_empty() => {
+            (Grade::Ok, format!("{path}: {filesystem} on {}, {} free", found.stack, units::bytes(found.free_bytes)))
         }
         _ => (Grade::Ok, format!("{path}: {filesystem}, {} free", units::bytes(found.free_bytes))),
     }

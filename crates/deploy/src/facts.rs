@@ -234,6 +234,8 @@ pub struct Directory {
     pub device: u64,
     pub free_bytes: u64,
     pub is_in_memory: bool,
+    #[serde(default)]
+    pub stack: weft_node::devices::stack::Stack,
     pub is_mounted_at_boot: bool,
     /// Why it is not on the file system that `/etc/fstab` puts there.
     pub unmounted: Option<String>,

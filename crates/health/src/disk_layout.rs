@@ -1,12 +1,14 @@
-//! The findings about disks that are too small to be used, that share a file system, or whose file system ignores fsync.
+//! The findings about disks that are too small to be used, that share their space, whose file system ignores fsync, or whose pool is out of reach.
 
 use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
-use crate::verdict::{disk_counter, disk_name, of_disk, short};
+use crate::verdict::{disk_counter, disk_name, of_disk, report_of, short};
 use std::collections::BTreeSet;
 use weft_meta::balance::too_small;
 use weft_meta::placement::candidates;
 use weft_meta::policy::Policies;
+use weft_node::devices::stack::Stack;
+use weft_node::devices::watch::failed_discards_counter;
 use weft_types::DiskId;
 use weft_types::map::DiskState;
 
@@ -38,10 +40,24 @@ pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
         }
         if disk_counter(observed, disk, weft_node::shared_space::counter).is_some() {
             let what = format!(
-                "{name} is on the same file system as another disk, so their free space counts twice, and writes can fail or hang \
+                "{name} is on the same file system or pool as another disk, so their free space counts twice, and writes can fail or hang \
                  before `df` shows none: run `weft disk remove` for all but one of them"
             );
             warn(format!("file system of disk {id}"), what);
+        }
+        let stack = report_of(observed, disk.node).map(|report| Stack::from_counters(&report.counters, disk.id));
+        if stack.is_some_and(|stack| stack.has_unreadable_pool()) {
+            let what = format!(
+                "{name} is on a pool whose free space cannot be read, so the disk fails if the pool fills up: run `systemctl restart \
+                 weft-devices.socket` on its node"
+            );
+            warn(format!("pool of disk {id}"), what);
+        } else if disk_counter(observed, disk, failed_discards_counter).is_some() {
+            let what = format!(
+                "{name} cannot return deleted data to its pool: allow discards in every layer below it, as with `discard` in \
+                 /etc/crypttab or `lvchange --discards passdown`"
+            );
+            warn(format!("discards of disk {id}"), what);
         }
         if disk_counter(observed, disk, weft_node::volatile::unsynced_counter).is_some() {
             let what = format!(

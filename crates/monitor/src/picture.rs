@@ -8,6 +8,7 @@ use crate::replacement::{self, Replacement};
 use serde::Serialize;
 use weft_command::units;
 use weft_health::{BackupState, Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
+use weft_node::devices::stack::Stack;
 use weft_types::devices::DeviceClass;
 use weft_types::map::{DiskState, NodeState};
 use weft_types::quota::Quota;
@@ -90,6 +91,8 @@ struct Disk<'m> {
     forecast: Option<Forecast>,
     class: Option<DeviceClass>,
     encrypted: bool,
+    /// Below its file system, in words.
+    layers: String,
     drained: bool,
     replace: Option<Replacement>,
 }
@@ -231,6 +234,9 @@ impl<'m> Picture<'m> {
                     forecast,
                     class: seen.observed.provisioning.class_of(disk.id),
                     encrypted: seen.observed.provisioning.is_encrypted(disk.id),
+                    layers: report(disk.node)
+                        .map(|report| Stack::from_counters(&report.counters, disk.id).to_string())
+                        .unwrap_or_default(),
                     drained: seen.observed.placement.as_ref().is_some_and(|report| report.drained.contains(&disk.id)),
                     replace: known.then(|| Replacement::of(seen, disk)).flatten(),
                 }

@@ -1,7 +1,20 @@
-//! Finds out from sysfs what lies under a directory: flash or a hard disk, and whether all of it is on dm-crypt. Everything here blocks.
+//! Finds out what lies under a directory: flash or a hard disk, dm-crypt, caches and pools. Everything here blocks.
+//!
+//! | file | subject |
+//! |---|---|
+//! | this one | the devices in sysfs |
+//! | `stack` | the layers, and the space of pools |
+//! | `mapper`, `service` | the privileged calls, and the service that makes them for a confined node |
+//! | `watch` | the threads that follow the stack of an open disk |
 //!
 //! Guarantees: in doubt the class is unknown, and the directory counts as not encrypted. Must not know: what the cluster makes of it.
 
+mod mapper;
+pub mod service;
+pub mod stack;
+pub mod watch;
+
+use stack::{Layer, Stack};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,12 +29,13 @@ const ENCRYPTING_UUIDS: [&str; 2] = ["CRYPT-LUKS", "CRYPT-PLAIN"];
 const VIRTUAL_DEVICES: [&str; 3] = ["vd", "xvd", "loop"];
 
 /// The sysfs directory of a block device.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct BlockDevice(PathBuf);
 
 impl BlockDevice {
     /// Under the directory, or under the one in which it would be created.
     fn under(path: &Path) -> Option<Self> {
-        Self::numbered(std::path::absolute(path).ok()?.ancestors().find_map(|at| fs::metadata(at).ok())?.dev())
+        Self::numbered(number_under(path)?)
     }
 
     pub(crate) fn numbered(device: u64) -> Option<Self> {
@@ -80,12 +94,71 @@ impl BlockDevice {
         !is_virtual && self.class() == Some(DeviceClass::Hdd)
     }
 
-    fn is_encrypted(&self) -> bool {
-        let uuid = fs::read_to_string(self.0.join("dm/uuid")).unwrap_or_default();
-        let parts = self.parts();
-        ENCRYPTING_UUIDS.iter().any(|prefix| uuid.starts_with(prefix))
-            || !parts.is_empty() && parts.iter().all(|part| part.as_ref().is_some_and(Self::is_encrypted))
+    fn attribute(&self, name: &str) -> Option<String> {
+        Some(fs::read_to_string(self.0.join(name)).ok()?.trim_end().to_owned())
     }
+
+    fn encrypts(&self) -> bool {
+        self.attribute("dm/uuid").is_some_and(|uuid| ENCRYPTING_UUIDS.iter().any(|prefix| uuid.starts_with(prefix)))
+    }
+
+    fn is_encrypted(&self) -> bool {
+        let parts = self.parts();
+        self.encrypts() || !parts.is_empty() && parts.iter().all(|part| part.as_ref().is_some_and(Self::is_encrypted))
+    }
+
+    /// Each once, the upper ones first.
+    fn with_all_below(&self) -> Vec<Self> {
+        let (mut all, mut next) = (vec![self.clone()], 0);
+        while let Some(device) = all.get(next) {
+            let new: Vec<Self> = device.parts().into_iter().flatten().filter(|part| !all.contains(part)).collect();
+            all.extend(new);
+            next += 1;
+        }
+        all
+    }
+
+    /// `None` unless it belongs to the device mapper.
+    fn mapped_number(&self) -> Option<u64> {
+        let number = self.attribute("dev").filter(|_| self.0.join("dm").exists())?;
+        let (major, minor) = number.split_once(':')?;
+        Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
+    }
+
+    fn has_mapped_part(&self) -> bool {
+        self.with_all_below().iter().any(|device| device.mapped_number().is_some())
+    }
+}
+
+fn number_under(path: &Path) -> Option<u64> {
+    Some(std::path::absolute(path).ok()?.ancestors().find_map(|at| fs::metadata(at).ok())?.dev())
+}
+
+/// The path need not exist yet.
+#[must_use]
+pub fn stack_below(path: &Path) -> Stack {
+    let (Some(device), Some(top)) = (number_under(path), BlockDevice::under(path)) else { return Stack::default() };
+    let asked = top.has_mapped_part().then(|| service::ask(&service::Request::Read { device }).ok()).flatten();
+    asked.unwrap_or_else(|| Stack::in_sysfs(&top))
+}
+
+/// The lowest device of LVM that holds a pool below the path. Directories with the same one share their free space.
+pub(crate) fn pool_device(path: &Path) -> Option<u64> {
+    let is_pool = |device: &&BlockDevice| matches!(Layer::in_sysfs(device), Some(Layer::Thin | Layer::Vdo));
+    BlockDevice::under(path)?.with_all_below().iter().rfind(is_pool)?.mapped_number()
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} is on a thin or deduplicating pool whose free space cannot be read: run `systemctl start weft-devices.socket` on that machine, \
+     and repeat the command",
+    .0.display()
+)]
+pub struct UnreadablePool(PathBuf);
+
+/// For a new disk.
+pub(crate) fn check_pool(path: &Path) -> Result<(), UnreadablePool> {
+    if stack_below(path).has_unreadable_pool() { Err(UnreadablePool(path.to_owned())) } else { Ok(()) }
 }
 
 #[must_use]

@@ -8,7 +8,7 @@ pub(crate) mod paths;
 use crate::config::{ConfigError, NodeConfig};
 use crate::data::{OpenDiskError, OpenedDisk, format_disk_with, open_disk};
 use crate::disk_size::{self, TooSmall};
-use crate::journal_move::{JournalError, check_directory};
+use crate::journal_move::{JournalError, check_directory, default_directory};
 use crate::mount_points::{NotMounted, check_mounted, resolved};
 use crate::place::Place;
 use crate::setup::store_config;
@@ -46,6 +46,8 @@ pub enum DiskChangeError {
     NotMounted(#[from] NotMounted),
     #[error(transparent)]
     Volatile(#[from] crate::volatile::Volatile),
+    #[error(transparent)]
+    Pool(#[from] crate::devices::UnreadablePool),
     #[error("{} held an encrypted disk and is not encrypted now: unlock and mount its device, or name another directory", .0.display())]
     Locked(PathBuf),
     #[error(transparent)]
@@ -87,7 +89,11 @@ impl DiskChanges {
         weft_local::files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
         if crate::setup::is_empty(path).map_err(at)? {
-            format_disk_with(path, journal.and_then(Path::to_str), self.cluster, self.node, &config)?;
+            let journal = match journal.and_then(Path::to_str) {
+                Some(named) => Some(named.to_owned()),
+                None => default_directory(&self.place, path, self.journal_mib()?)?,
+            };
+            format_disk_with(path, journal.as_deref(), self.cluster, self.node, &config)?;
         }
         let disk = open_disk(path, self.cluster, self.node, &config)?;
         let layout = &self.place.layout;
@@ -116,6 +122,7 @@ impl DiskChanges {
         if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
             check_mounted(path)?;
             crate::volatile::check(path, "the disk")?;
+            crate::devices::check_pool(path)?;
             let mut disks = self.paths(&self.read()?).into_iter().map(|(_, disk)| disk);
             if let Some(outer) = disks.find(|disk| is_inside(path, disk)) {
                 return Err(DiskChangeError::Inside(outer));

@@ -28,6 +28,7 @@ const MAP_MAGIC: &[u8] = b"WEFTMAP1";
 
 fn replace(disk: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     fs::metadata(disk.join(SUPERBLOCK_FILE))?;
+    crate::devices::watch::require_space(disk)?;
     weft_local::files::replace_with(&disk.join(name), Readers::OwnerOnly, write)
 }
 

@@ -6,7 +6,7 @@
 //! - the fills that several primaries admit against the same free space (decision 0020, rule 10).
 //!
 //! The *ballast* is half the reserve. A checkpoint on a full disk may use one half of it, and an opening needs the other for the state file.
-//! Guarantees: neither exceeds what the store's configuration asks for. Must not know: what is stored.
+//! Guarantees: except in a pool, neither exceeds what the store's configuration asks for. Must not know: what is stored.
 
 use crate::config::{LEAST_JOURNAL_MIB, NodeConfig};
 use std::fs;
@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use weft_store::StoreConfig;
+use weft_store::disk::Usage;
 use weft_types::limits::{FILLS_AT_A_TIME, MAX_FILL_BYTES};
 
 /// In a disk's directory (ON-DISK.md).
@@ -30,6 +31,14 @@ struct FileSystem {
     device: u64,
     total_bytes: u64,
     free_bytes: u64,
+    provisioning: Provisioning,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Provisioning {
+    Thick,
+    /// On a thin or deduplicating pool.
+    Pooled,
 }
 
 impl FileSystem {
@@ -39,13 +48,23 @@ impl FileSystem {
         let existing = path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&path);
         let stat = rustix::fs::statvfs(existing)?;
         let (total_bytes, free_bytes) = (stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize);
-        Ok(Self { device: fs::metadata(existing)?.dev(), total_bytes, free_bytes })
+        let (usage, stack) = (Usage { total_bytes, free_bytes, inodes: None }, crate::devices::stack_below(existing));
+        let Usage { total_bytes, free_bytes, .. } = stack.pool.map_or(usage, |pool| usage.within(pool));
+        let provisioning = if stack.pool_kind().is_some() { Provisioning::Pooled } else { Provisioning::Thick };
+        Ok(Self { device: fs::metadata(existing)?.dev(), total_bytes, free_bytes, provisioning })
+    }
+
+    /// Other volumes can take the free space of a pool, so there the ballast also holds the space of the reserve.
+    fn config(self, config: &StoreConfig, journal_bytes: u64) -> StoreConfig {
+        let config = fitted(config, self.total_bytes, journal_bytes);
+        let held_bytes = if self.provisioning == Provisioning::Pooled { config.reserve_bytes } else { 0 };
+        StoreConfig { ballast_bytes: config.ballast_bytes + held_bytes, ..config }
     }
 
     /// For so many new disks. They share the reserve, because each one measures the same free space.
     fn needed_bytes(self, disks: u64, journal_mib: u32) -> u64 {
         let journal_bytes = u64::from(journal_mib) << 20;
-        let config = fitted(&StoreConfig::default(), self.total_bytes, journal_bytes);
+        let config = self.config(&StoreConfig::default(), journal_bytes);
         disks * (journal_bytes + config.ballast_bytes + LEAST_DATA_BYTES) + config.reserve_bytes
     }
 
@@ -134,13 +153,13 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
 
 /// The configuration with which to format a disk at `path`.
 pub(crate) fn for_new(path: &Path, config: &StoreConfig) -> io::Result<StoreConfig> {
-    Ok(fitted(config, FileSystem::at(path)?.total_bytes, configured_journal_bytes(config)))
+    Ok(FileSystem::at(path)?.config(config, configured_journal_bytes(config)))
 }
 
 /// The configuration with which to open the disk at `path`. One that cannot be measured keeps the full sizes, and the store reports its fault.
 pub(crate) fn for_existing(path: &Path, config: &StoreConfig) -> StoreConfig {
     match (FileSystem::at(path), journal_bytes(path)) {
-        (Ok(system), Ok(journal_bytes)) => fitted(config, system.total_bytes, journal_bytes),
+        (Ok(system), Ok(journal_bytes)) => system.config(config, journal_bytes),
         _ => config.clone(),
     }
 }
@@ -178,7 +197,12 @@ mod tests {
     #[test]
     fn a_file_system_that_is_too_small_is_refused_with_a_journal_that_fits() {
         let check = |free_mib: u64, disks, journal_mib| {
-            let system = FileSystem { device: 0, total_bytes: free_mib << 20, free_bytes: free_mib << 20 };
+            let system = FileSystem {
+                device: 0,
+                total_bytes: free_mib << 20,
+                free_bytes: free_mib << 20,
+                provisioning: Provisioning::Thick,
+            };
             system.check(Path::new("/d"), disks, journal_mib).map_err(|error| error.to_string())
         };
         assert_eq!((check(384, 1, 64), check(1408, 1, 512), check(896, 3, 64)), (Ok(()), Ok(()), Ok(())));

@@ -8,7 +8,8 @@ use crate::mount_points::{NotMounted, check_mounted, resolved};
 use crate::place::Place;
 use crate::{devices, disk_size};
 use std::path::{Path, PathBuf};
-use weft_store::{Expected, RealDisk, StoreError};
+use weft_local::files::Readers;
+use weft_store::{Expected, PoolKind, RealDisk, StoreError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
@@ -20,6 +21,10 @@ pub enum JournalError {
     TooSmall { path: PathBuf, free_mib: u64, needed_mib: u64 },
     #[error("{} is not encrypted, and every write to the encrypted disk would pass it: name a directory on LUKS", .0.display())]
     NotEncrypted(PathBuf),
+    #[error("{} is on dm-vdo, where the journal could not keep its space: name a directory on another device", .0.display())]
+    Deduplicated(PathBuf),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: std::io::Error },
     #[error("{} is not a disk of this node: `weft disk list` shows the paths", .0.display())]
     UnknownDisk(PathBuf),
     #[error("the node is running: begin `weft node maintenance`, stop the node, and repeat this")]
@@ -34,7 +39,25 @@ pub enum JournalError {
     Disk(#[from] OpenDiskError),
 }
 
+fn is_deduplicated(path: &Path) -> bool {
+    devices::stack_below(path).pool_kind() == Some(PoolKind::Deduplicating)
+}
+
+/// Where a new disk has its journal unless the operator names a directory: a disk on dm-vdo keeps it in the node's own. `None`: in the disk's.
+pub(crate) fn default_directory(place: &Place, disk: &Path, journal_mib: u32) -> Result<Option<String>, JournalError> {
+    if !is_deduplicated(disk) {
+        return Ok(None);
+    }
+    let directory = resolved(place.layout.directory()).join("journals");
+    weft_local::files::make_directory(&directory, Readers::Everybody)
+        .map_err(|source| JournalError::Io { path: directory.clone(), source })?;
+    Ok(Some(check_directory(disk, &directory, u64::from(journal_mib) << 20)?.to_owned()))
+}
+
 fn check_space(path: &Path, journal_bytes: u64) -> Result<(), JournalError> {
+    if is_deduplicated(path) {
+        return Err(JournalError::Deduplicated(path.to_owned()));
+    }
     // The file system needs a little for the names and extents.
     let needed_mib = (journal_bytes >> 20) + 1;
     match disk_size::free_bytes(path).map(|bytes| bytes >> 20) {

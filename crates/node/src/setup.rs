@@ -4,9 +4,10 @@
 //! noticed and explained; `node.json` is written last. Must not know: how requests are served.
 
 use crate::config::NodeConfig;
-use crate::data::{MARK_FILE, OpenDiskError, format_disk};
+use crate::data::{MARK_FILE, OpenDiskError, format_disk_with};
 use crate::disk_size::{self, TooSmall};
 use crate::identity::{self, IdentityError, NodeIdentity, credentials_file};
+use crate::journal_move::default_directory;
 use crate::memory::MemoryPlan;
 use crate::place::Place;
 use std::fs;
@@ -66,6 +67,10 @@ pub enum SetupError {
     NotMounted(#[from] crate::mount_points::NotMounted),
     #[error("{0}; nothing was changed")]
     Volatile(#[from] crate::volatile::Volatile),
+    #[error("{0}; nothing was changed")]
+    Pool(#[from] crate::devices::UnreadablePool),
+    #[error(transparent)]
+    Journal(#[from] crate::journal_move::JournalError),
     #[error(transparent)]
     SharedSpace(#[from] crate::shared_space::SharedSpace),
     #[error("{why}: set `listen` in {} to an address of that kind; nothing was changed", file.display())]
@@ -245,8 +250,10 @@ fn check_empty(place: &Place) -> Result<(), SetupError> {
         .try_for_each(|path| crate::mount_points::check_mounted(&path))?;
     crate::volatile::check_new_node(place)?;
     place.disks().try_for_each(|disk| crate::shared_space::check(&disk, place.disks()))?;
+    place.disks().try_for_each(|disk| crate::devices::check_pool(&disk))?;
     disk_size::check_new(&place.disks().collect::<Vec<_>>(), place.config.journal_mib)?;
-    make_directory(layout.directory())
+    make_directory(layout.directory())?;
+    Ok(place.disks().try_for_each(|disk| default_directory(place, &disk, place.config.journal_mib).map(drop))?)
 }
 
 pub(crate) fn name_of(place: &Place) -> String {
@@ -257,7 +264,8 @@ fn format_disks(place: &Place, cluster: ClusterId, node: NodeId) -> Result<(), S
     let config = store_config(&place.config);
     for path in place.disks() {
         make_directory(&path)?;
-        format_disk(&path, cluster, node, &config)?;
+        let journal = default_directory(place, &path, place.config.journal_mib)?;
+        format_disk_with(&path, journal.as_deref(), cluster, node, &config)?;
     }
     Ok(())
 }

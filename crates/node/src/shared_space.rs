@@ -1,4 +1,4 @@
-//! Finds disks of one node that lie on the same file system, whose free space each of them would report. Everything here blocks.
+//! Finds disks of one node that lie on the same file system or pool, whose free space each of them would report. Everything here blocks.
 //!
 //! Guarantees: existing disks go on running, and are reported through counters. Must not know: what health makes of the counters.
 
@@ -15,7 +15,7 @@ static POOLS: Mutex<Vec<(DiskId, Pool)>> = Mutex::new(Vec::new());
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is on the same file system as the disk {}, so its space would count twice: mount its own device there (only for tests: \
+    "{} is on the same file system or pool as the disk {}, so its space would count twice: mount its own device there (only for tests: \
      {ALLOW_VARIABLE}=1 in the environment of the node and of this command allows it)",
     path.display(),
     other.display()
@@ -32,11 +32,16 @@ enum Pool {
     Device { number: u64, blocks: u64 },
     /// Each subvolume of btrfs has a device number of its own.
     Btrfs(String),
+    /// A thin or deduplicating pool, by its device number.
+    Mapped(u64),
 }
 
 fn pool_of(path: &Path) -> Option<Pool> {
     let path = resolved(path);
     let existing = path.ancestors().find(|at| at.exists())?;
+    if let Some(number) = crate::devices::pool_device(existing) {
+        return Some(Pool::Mapped(number));
+    }
     if let Some(mount) = volatile::mount_of(existing).filter(|mount| mount.filesystem == "btrfs") {
         return Some(Pool::Btrfs(mount.source));
     }

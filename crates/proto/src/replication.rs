@@ -173,6 +173,8 @@ pub enum Message {
         epoch: Epoch,
         chunks: Vec<ChunkId>,
     },
+    /// To a primary's node, about the sender's whole disk. It is repeated with every tick for as long as it holds.
+    PoolPressure(weft_types::devices::PoolPressure),
 }
 
 /// What a member promises with, and what its log is.

@@ -231,4 +231,6 @@ weft_types::planted_bugs! {
     OverwriteDiverged,
     /// After an accepted loss, a replica drops the entries that it did not yet know to be committed, without saving them (design 5.17).
     SaveOnlyCommitted,
+    /// An overwrite is admitted although the pool of a replica is full (design 6.11).
+    OverwriteIntoFullPool,
 }

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 use weft_proto::replication::{ChunkDigest, RemovedChunks, SessionRecords};
+use weft_types::devices::PoolPressure;
 use weft_types::{
-    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, SessionId, TruncateGeneration,
+    BlockRange, ChunkId, ChunkIndex, DiskId, Entry, LogPosition, ObjectId, OperationId, SessionId, TruncateGeneration,
 };
 
 /// One placement group of one disk, read-only. `weft-store` has a function of the same meaning for each.
@@ -35,6 +36,8 @@ pub trait StoreView {
     fn dedupe_table(&self) -> Vec<SessionRecords>;
     /// What may still be admitted.
     fn credits_bytes(&self) -> u64;
+    /// Of this disk, or as last heard of another one (design 6.11).
+    fn pool_pressure(&self, disk: DiskId) -> Option<PoolPressure>;
     /// What the journal takes of what clients begin to write, beside what may be under way to it already (decision 0018). Of the
     /// whole disk, whichever group fills it.
     fn journal_room_bytes(&self) -> u64;

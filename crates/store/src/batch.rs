@@ -3,11 +3,13 @@
 //! Guarantees: a batch is empty after it was submitted, also after an error. Must not know: chunks, syncs.
 
 use crate::disk::DiskFile;
+use crate::pool::{self, Pool, PoolUse};
 use crate::region::Region;
 use crate::region::block_io::{self, BlockWrite};
 use bytes::BytesMut;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use weft_types::{BLOCK_SIZE, aligned};
 
@@ -22,11 +24,12 @@ pub(crate) struct Batch<F> {
     /// The time that `submit` has waited for the device since the checkpoint last took this value.
     pub waited: Duration,
     pub has_failed: bool,
+    pub pool: Option<Arc<Pool>>,
 }
 
 impl<F: DiskFile> Batch<F> {
-    pub(crate) fn new() -> Self {
-        Self { buffer: BytesMut::new(), writes: Vec::new(), waited: Duration::ZERO, has_failed: false }
+    pub(crate) fn new(pool: Option<Arc<Pool>>) -> Self {
+        Self { buffer: BytesMut::new(), writes: Vec::new(), waited: Duration::ZERO, has_failed: false, pool }
     }
 
     /// Queues a write of at most [`BATCH_BLOCKS`], and returns its buffer for the caller to overwrite.
@@ -59,6 +62,9 @@ impl<F: DiskFile> Batch<F> {
     /// Waits until all queued writes have completed.
     pub(crate) fn submit(&mut self) -> io::Result<()> {
         let (queued, began) = (std::mem::take(&mut self.writes), Instant::now());
+        if !queued.is_empty() {
+            pool::require(self.pool.as_ref(), PoolUse::Blocks).inspect_err(|_| self.has_failed = true)?;
+        }
         let writes = queued.iter().map(|(slot, offset, place)| BlockWrite {
             slot,
             offset: *offset,

@@ -5,9 +5,11 @@
 //! has returned `Ok`. Must not know: what the files mean.
 
 use crate::inodes::Inodes;
+use crate::pool::{Pool, PoolSpace};
 use std::io;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 
 /// One directory tree on one filesystem. Clones share it.
 pub trait Disk: Clone + Send + Sync + 'static {
@@ -34,6 +36,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Syncs all data and names of the filesystem (syncfs).
     fn sync_all(&self) -> io::Result<()>;
     fn usage(&self) -> io::Result<Usage>;
+    /// The thin or deduplicating pool below the file system. `usage` already counts it.
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        None
+    }
     fn filesystem(&self) -> io::Result<Filesystem>;
     /// Takes an exclusive lock; `None` when another process holds it.
     fn try_lock(&self, path: &str) -> io::Result<Option<Self::Lock>>;
@@ -161,6 +167,19 @@ pub struct Usage {
     /// `None` when the file system sets no limit.
     #[serde(skip)]
     pub inodes: Option<Inodes>,
+}
+
+impl Usage {
+    /// The lesser of a file system's space and its pool's. Other volumes of the pool count as used space.
+    #[must_use]
+    pub fn within(self, pool: PoolSpace) -> Self {
+        let without_margin = |bytes: u64| bytes.saturating_sub(pool.margin_bytes());
+        Self {
+            total_bytes: self.total_bytes.min(without_margin(pool.total_bytes)),
+            free_bytes: self.free_bytes.min(without_margin(pool.free_bytes)),
+            ..self
+        }
+    }
 }
 
 /// What the tree lies on. Design 6: warn on anything but ext4 and XFS.

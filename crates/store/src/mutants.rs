@@ -205,6 +205,14 @@ weft_types::planted_bugs! {
     StalePageIsDamage,
     /// A checkpoint copies the blocks of an incoming slot from the page cache (design 6.10).
     CopyStalePage,
+    /// A disk is written to although its pool is full (design 6.11).
+    WriteIntoFullPool,
+    /// A checkpoint that frees nothing releases the ballast to a full pool (design 6.11).
+    BallastFeedsOtherVolume,
+    /// An I/O error on a full pool marks the disk as failed (design 6.11).
+    FullPoolFailsDisk,
+    /// A fill on a thin pool only preallocates in the file system (design 6.11).
+    FillReservesNothingInPool,
     /// A salvage takes a block that does not match its hash (design 19).
     SalvageUnverified,
     /// A salvage does not tell that its replica of a chunk has missed writes (design 19).

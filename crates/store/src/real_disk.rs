@@ -8,6 +8,7 @@ use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, 
 use crate::exhaustion::unless_exhausted;
 use crate::inodes::Inodes;
 use crate::page_cache;
+use crate::pool::{Pool, PoolUse};
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
@@ -37,6 +38,7 @@ struct Root {
     path: PathBuf,
     directory: OwnedFd,
     is_xfs: bool,
+    pool: Option<Arc<Pool>>,
 }
 
 #[derive(Debug)]
@@ -46,11 +48,19 @@ pub struct RealFile {
     direct: OnceLock<Option<Descriptor>>,
     is_xfs: bool,
     was_used: AtomicBool,
+    pool: Option<Arc<Pool>>,
 }
 
 impl RealFile {
     fn new(file: OwnedFd, is_xfs: bool) -> Self {
-        Self { file: file.into(), direct: OnceLock::new(), is_xfs, was_used: AtomicBool::new(false) }
+        Self { file: file.into(), direct: OnceLock::new(), is_xfs, was_used: AtomicBool::new(false), pool: None }
+    }
+
+    /// Tells the pool where the range was, once `free` has succeeded.
+    fn freeing(&self, range: Range<u64>, free: impl FnOnce() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
+        let Some(pool) = &self.pool else { return free() };
+        let ranges = crate::extents::physical_ranges(self.file.as_fd(), range);
+        free().inspect(|()| pool.note_freed(&ranges))
     }
 
     fn seek(&self, to: fs::SeekFrom) -> io::Result<Option<u64>> {
@@ -78,10 +88,16 @@ impl RealDisk {
     /// # Errors
     /// When the directory cannot be opened.
     pub fn new(root: impl AsRef<Path>) -> io::Result<Self> {
+        Self::on_pool(root, None)
+    }
+
+    /// # Errors
+    /// When the directory cannot be opened.
+    pub fn on_pool(root: impl AsRef<Path>, pool: Option<Arc<Pool>>) -> io::Result<Self> {
         let path = root.as_ref().to_path_buf();
         let directory = fs::open(&path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let is_xfs = fs::fstatfs(&directory).is_ok_and(|found| found.f_type as u64 == XFS_MAGIC);
-        Ok(Self { root: Arc::new(Root { path, directory, is_xfs }) })
+        Ok(Self { root: Arc::new(Root { path, directory, is_xfs, pool }) })
     }
 
     /// For calls that take no directory descriptor. The root's own path may lead to an empty mountpoint by now.
@@ -105,6 +121,9 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {
+        if mode == OpenMode::Truncate && self.pool().is_some_and(|pool| !pool.allows(PoolUse::Metadata)) {
+            return Err(Errno::NOSPC.into());
+        }
         let flags = OFlags::CLOEXEC
             | match mode {
                 OpenMode::Existing => OFlags::RDWR,
@@ -118,7 +137,7 @@ impl Disk for RealDisk {
             Err(Errno::PERM) => open(flags),
             opened => opened,
         };
-        Ok(RealFile::new(unless_exhausted(file)?, self.root.is_xfs))
+        Ok(RealFile { pool: self.root.pool.clone(), ..RealFile::new(unless_exhausted(file)?, self.root.is_xfs) })
     }
 
     fn try_open(&self, path: &str) -> Option<RealFile> {
@@ -132,7 +151,11 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        Ok(fs::unlinkat(&self.root.directory, path, fs::AtFlags::empty())?)
+        let unlink = || fs::unlinkat(&self.root.directory, path, fs::AtFlags::empty());
+        match self.pool().and_then(|_| self.open(path, OpenMode::ReadOnly).ok()) {
+            Some(file) => Ok(file.freeing(0..u64::MAX, unlink)?),
+            None => Ok(unlink()?),
+        }
     }
 
     fn remove_tree(&self, path: &str) -> io::Result<()> {
@@ -171,7 +194,13 @@ impl Disk for RealDisk {
     fn usage(&self) -> io::Result<Usage> {
         let stat = fs::fstatvfs(&self.root.directory)?;
         let inodes = (stat.f_files > 0).then_some(Inodes { total: stat.f_files, free: stat.f_favail });
-        Ok(Usage { total_bytes: stat.f_blocks * stat.f_frsize, free_bytes: stat.f_bavail * stat.f_frsize, inodes })
+        let usage =
+            Usage { total_bytes: stat.f_blocks * stat.f_frsize, free_bytes: stat.f_bavail * stat.f_frsize, inodes };
+        Ok(self.pool().and_then(|pool| pool.space()).map_or(usage, |space| usage.within(space)))
+    }
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        self.root.pool.as_ref()
     }
 
     fn filesystem(&self) -> io::Result<Filesystem> {
@@ -386,7 +415,9 @@ impl DiskFile for RealFile {
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        match fs::fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length) {
+        let punch =
+            || fs::fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length);
+        match self.freeing(offset..offset + length, punch) {
             // No read depends on a punch, and zeros would take space.
             Err(Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
@@ -399,7 +430,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        Ok(fs::ftruncate(&self.file, length)?)
+        Ok(self.freeing(length..u64::MAX, || fs::ftruncate(&self.file, length))?)
     }
 
     fn len(&self) -> io::Result<u64> {

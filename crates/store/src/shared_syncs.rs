@@ -6,6 +6,7 @@
 use crate::disk::{DirEntry, Disk, Filesystem, OpenMode, Usage};
 use crate::error::is_no_space;
 use crate::mutants::{Mutant, planted};
+use crate::pool::Pool;
 use rustix::io::Errno;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -114,6 +115,10 @@ impl<D: Disk> Disk for SharedDisk<D> {
 
     fn usage(&self) -> io::Result<Usage> {
         self.disk.usage()
+    }
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        self.disk.pool()
     }
 
     fn filesystem(&self) -> io::Result<Filesystem> {

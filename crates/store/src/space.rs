@@ -107,6 +107,10 @@ impl SpaceLedger {
         self.copied_bytes
     }
 
+    pub(crate) const fn fills_owed_bytes(&self) -> u64 {
+        self.fills_owed_bytes
+    }
+
     pub(crate) const fn unmeasured_bytes(&self) -> u64 {
         self.unmeasured_bytes
     }

@@ -8,6 +8,7 @@ use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
 use crate::mutants::{Mutant, planted};
+use crate::pool::{self, PoolUse};
 use crate::sealed::{self, FORMAT_VERSION, Seal, Unsealed};
 use crate::state::{DiskState, SlotState};
 use serde::{Deserialize, Serialize};
@@ -105,7 +106,9 @@ pub(crate) fn repair_copies<D: Disk>(disk: &D, superblock: &Superblock) -> Resul
 
 pub(crate) fn create_ballast<D: Disk>(disk: &D, bytes: u64) -> Result<()> {
     let file = disk.open(BALLAST_FILE, OpenMode::Create).during("creating the ballast")?;
-    if bytes > 0 {
+    if let Some(pool) = disk.pool() {
+        crate::pool_ballast::write_into_pool(&file, bytes, pool).during("writing the ballast")?;
+    } else if bytes > 0 {
         file.allocate(0, bytes).during("allocating the ballast")?;
     }
     file.sync_data().during("syncing the ballast")
@@ -117,6 +120,10 @@ pub(crate) fn ballast_missing<D: Disk>(disk: &D, bytes: u64) -> Result<bool> {
         return Ok(false);
     }
     let space = |file: D::File| {
+        // Preallocated blocks count as holes, and have no space in a pool.
+        if disk.pool().is_some() && !file.holes(0, bytes)?.is_empty() {
+            return Ok(0);
+        }
         let allocated_bytes = file.allocated_bytes()?.filter(|_| !planted(Mutant::TrustLength));
         Ok(file.len()?.min(allocated_bytes.unwrap_or(u64::MAX)))
     };
@@ -142,7 +149,10 @@ pub(crate) fn with_ballast<D: Disk>(disk: &D, config: &StoreConfig, write: impl 
     }
     release_ballast(disk, 0)?;
     with_ballast_inode(disk, write)?;
-    if let Err(error) = create_ballast(disk, kept_for_opening(config.ballast_bytes)) {
+    // In a pool that would be a long write. A job makes it when there is space.
+    if disk.pool().is_none()
+        && let Err(error) = create_ballast(disk, kept_for_opening(config.ballast_bytes))
+    {
         tracing::warn!(%error, "nothing could be kept of the ballast for the next opening");
     }
     Ok(true)
@@ -172,9 +182,12 @@ pub(crate) fn release_ballast<D: Disk>(disk: &D, keep_bytes: u64) -> Result<()> 
         opened => opened.during("opening the ballast")?,
     };
     let length = file.len().during("looking at the ballast")?;
+    pool::require(disk.pool(), PoolUse::Release).during("releasing the ballast")?;
     file.set_len(length.min(keep_bytes)).during("releasing the ballast")?;
     file.sync_data().during("syncing the ballast")?;
-    disk.sync_all().during("syncing the disk")
+    disk.sync_all().during("syncing the disk")?;
+    disk.pool().into_iter().for_each(|pool| pool.discard());
+    Ok(())
 }
 
 pub(crate) fn take_lock<D: Disk>(disk: &D) -> Result<D::Lock> {

@@ -32,6 +32,15 @@ impl FromStr for DeviceClass {
     }
 }
 
+/// Why the thin or deduplicating pool below a disk holds back changes (design 6.11).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub enum PoolPressure {
+    /// Checkpoints have many zeros of earlier fills to write, so further fills wait.
+    Zeroing,
+    /// Overwrites need space too, so all writes are refused.
+    Full,
+}
+
 /// What a node finds out about the devices under one of its disks.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Detected {

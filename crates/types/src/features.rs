@@ -25,6 +25,8 @@ impl FeatureLevel {
     pub const TYPED_HOLDERS: Self = Self(31);
     /// A volume can have [`crate::limits::MAX_SNAPSHOTS`], and backups and restores are events.
     pub const PER_VM_JOBS: Self = Self(31);
+    /// A disk tells the primaries of its groups when its pool holds back changes (design 6.11).
+    pub const POOL_PRESSURE: Self = Self(31);
     /// Release 0.4.0. An older program is refused at its hello, and a leader raises the cluster to this level before it serves (design 3.1).
     pub const OLDEST_PEER: Self = Self(30);
     /// All that this release knows.

@@ -66,6 +66,21 @@ pub fn install_hypervisor(tree: &Path) {
         .arg(tree));
 }
 
+/// Debian 13 with its cloud kernel, LVM and the tools of dm-thin and dm-vdo. The tree is shared, and must not be changed.
+pub(super) fn with_device_mapper() -> PathBuf {
+    isolation::outside(|| {
+        bootstrapped("debian-trixie-lvm", "trixie", |tree| {
+            // The kernel is only unpacked, because it needs no initramfs for a root on NVMe.
+            let script = "apt-get install -y --no-install-recommends lvm2 thin-provisioning-tools vdo e2fsprogs xfsprogs fio \
+                && apt-get download $(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: //p') \
+                && dpkg-deb -x linux-image-*.deb / && rm linux-image-*.deb && depmod $(ls /lib/modules) \
+                && mv /boot/vmlinuz-* /boot/vmlinuz && apt-get clean";
+            let mut chroot = Command::new("chroot");
+            let _ = run(chroot.arg(tree).args(["sh", "-c", script]).env("DEBIAN_FRONTEND", "noninteractive"));
+        })
+    })
+}
+
 fn server() -> PathBuf {
     extended("server", debian, "openssh-server sudo libpam-systemd")
 }

@@ -9,6 +9,7 @@ pub mod machine;
 pub mod movable;
 pub mod qmp;
 pub mod shell;
+pub mod storage_server;
 pub mod witness;
 
 pub use machine::{Aio, Console, Machine, Workload, field};

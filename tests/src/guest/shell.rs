@@ -87,32 +87,35 @@ impl Shell {
             .arg(root)
             .arg(&image)
             .arg("512M"));
-        let mut qemu = Command::new("qemu-system-x86_64")
-            .args([
-                "-machine",
-                "q35",
-                "-accel",
-                "tcg",
-                "-m",
-                "512",
-                "-nodefaults",
-                "-display",
-                "none",
-                "-serial",
-                "stdio",
-                "-no-reboot",
-            ])
-            .args(["-append", "console=ttyS0 panic=-1 quiet loglevel=4 no_timer_check mitigations=off", "-kernel"])
-            .arg(kernel.image)
-            .arg("-initrd")
-            .arg(kernel.initramfs)
-            .arg("-drive")
-            .arg(format!("file={},format=raw,if=virtio,cache=unsafe", image.display()))
-            .args(devices)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        Self::of(
+            Command::new("qemu-system-x86_64")
+                .args([
+                    "-machine",
+                    "q35",
+                    "-accel",
+                    "tcg",
+                    "-m",
+                    "512",
+                    "-nodefaults",
+                    "-display",
+                    "none",
+                    "-serial",
+                    "stdio",
+                    "-no-reboot",
+                ])
+                .args(["-append", "console=ttyS0 panic=-1 quiet loglevel=4 no_timer_check mitigations=off", "-kernel"])
+                .arg(kernel.image)
+                .arg("-initrd")
+                .arg(kernel.initramfs)
+                .arg("-drive")
+                .arg(format!("file={},format=raw,if=virtio,cache=unsafe", image.display()))
+                .args(devices),
+        )
+    }
+
+    /// Starts a guest that runs the last lines of `INIT` on QEMU's standard input and output.
+    pub(super) fn of(qemu: &mut Command) -> Self {
+        let mut qemu = qemu.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let console = Console::default();
         console.listen(qemu.stdout.take().unwrap());
         let mut shell = Self { qemu, console, read: 0 };

@@ -13,6 +13,7 @@ use weft_admin::{Admin, unexpected};
 use weft_backup::space::Reserve;
 use weft_command::{Failure, Outcome, units};
 use weft_node::data::format_counter;
+use weft_node::devices::stack::Stack;
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
 use weft_proto::provisioning::NewDisk;
 use weft_types::devices::{DeviceClass, DiskTraits};
@@ -180,6 +181,8 @@ struct Shown {
     /// The disk's own directory unless the journal is external. `None` when it is not known.
     journal_directory: Option<String>,
     journal_bytes: Option<u64>,
+    /// The layers below its file system. `None` when the node does not answer.
+    stack: Option<Stack>,
     #[serde(flatten)]
     latency: super::latency::DiskLatency,
     /// `None` when the node does not answer.
@@ -202,6 +205,7 @@ const UNKNOWN_TO_CLIENTS: &[&str] = &[
     "class",
     "encrypted",
     "external_journal",
+    "stack",
     "sync_us",
     "stalled_ms",
     "quarantine",
@@ -209,13 +213,23 @@ const UNKNOWN_TO_CLIENTS: &[&str] = &[
     "conversion",
 ];
 
-fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, Option<u64>)>> {
+/// What a node's counters say of one of its disks.
+struct Counted {
+    format: Option<u64>,
+    stack: Stack,
+}
+
+fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, Counted)>> {
     let replies = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
     // The disks of a node that does not answer are shown without what only it knows.
     let reports = replies.filter_map(|(_, reply)| match reply {
         Ok(AdminReply::Node(report)) => {
             let counter = |name| report.counters.iter().find(|(counter, _)| *counter == name).map(|(_, value)| *value);
-            Some(report.disks.iter().map(|disk| (disk.clone(), counter(format_counter(disk.disk)))).collect::<Vec<_>>())
+            let counted = |disk| Counted {
+                format: counter(format_counter(disk)),
+                stack: Stack::from_counters(&report.counters, disk),
+            };
+            Some(report.disks.iter().map(|disk| (disk.clone(), counted(disk.disk))).collect::<Vec<_>>())
         }
         _ => None,
     });
@@ -237,8 +251,11 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let shown = |disk: &DiskRecord| {
         let journal = descriptions.journal_of(disk.id);
         let traits = provisioning.disks.get(&disk.id).copied();
-        let (report, format) =
-            reports.iter().find(|(report, _)| report.disk == disk.id).map(|(report, format)| (report, *format)).unzip();
+        let (report, counted) = reports
+            .iter()
+            .find(|(report, _)| report.disk == disk.id)
+            .map(|(report, counted)| (report, counted))
+            .unzip();
         let state = match disk.state {
             DiskState::Active if status.leader.is_none() && report.is_none() => "unknown",
             DiskState::Active if placement.drained.contains(&disk.id) => "drained",
@@ -262,7 +279,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 .and_then(|journal| journal.directory.clone().or(report.map(|report| report.path.clone()))),
             journal_bytes: journal.map(|journal| journal.size_bytes),
             latency: super::latency::DiskLatency::of(&sickness, disk),
-            format: format.flatten(),
+            stack: counted.map(|counted| counted.stack.clone()),
+            format: counted.and_then(|counted| counted.format),
             conversion: (),
             traits,
             unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
@@ -278,6 +296,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         };
         let has_journals = disks.iter().any(is_elsewhere);
         headings.extend(has_journals.then_some("journal in"));
+        let has_layers = disks.iter().flat_map(|disk| &disk.stack).any(|stack| !stack.layers.is_empty());
+        headings.extend(has_layers.then_some("layers"));
         let mut table = Listing::new(&headings, "no disks");
         for disk in disks {
             let unknown = || if admin.is_client() { crate::rights::UNKNOWN } else { "-" }.to_owned();
@@ -294,7 +314,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 disk.latency.cell(),
                 disk.latency.quarantine.map_or_else(unknown, str::to_owned),
             ];
-            table.row(cells.into_iter().chain(journal));
+            let layers = has_layers.then(|| disk.stack.as_ref().map_or_else(unknown, Stack::to_string));
+            table.row(cells.into_iter().chain(journal).chain(layers));
         }
         table.finish()
     })

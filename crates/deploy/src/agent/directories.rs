@@ -34,12 +34,14 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
     let (mount_point, filesystem, source) =
         holder.map_or_else(Default::default, |it| (it.point, it.filesystem, it.source));
     let space = rustix::fs::statvfs(existing)?;
+    let (stack, free_bytes) = (weft_node::devices::stack_below(existing), space.f_bavail * space.f_frsize);
     let sync = (measures_sync && entry != Entry::BlockDevice).then(|| median_sync(existing));
     Ok(Directory {
         path: path.to_owned(),
         entry,
         device: fs::metadata(existing)?.dev(),
-        free_bytes: space.f_bavail * space.f_frsize,
+        free_bytes: stack.pool.map_or(free_bytes, |pool| pool.free_bytes.min(free_bytes)),
+        stack,
         is_in_memory: weft_node::volatile::in_memory(existing).is_some(),
         is_mounted_at_boot: is_mounted_at_boot(&mount_point),
         journal: weft_node::devices::journal_of(path).and_then(|journal| journal.location).map(PathBuf::from),

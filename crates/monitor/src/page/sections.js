@@ -193,7 +193,7 @@ function drawDisks(seen) {
     column("disk", (d) => d.id),
     textColumn("node", (d) => d.node),
     textColumn("path", (d) => d.path),
-    column("class", (d) => `${d.class ?? "unknown"}${d.encrypted ? ", encrypted" : ""}`),
+    column("class", (d) => `${d.class ?? "unknown"}${d.encrypted ? ", encrypted" : ""}${d.layers ? ` on ${d.layers}` : ""}`),
     column("state", (d) => diskState(d, seen)),
     column("used", (d) => (reports(d) ? meter(d.total_bytes - d.free_bytes, d.total_bytes) : "-"), (d) => (reports(d) ? 1 - d.free_bytes / d.total_bytes : null)),
     numberColumn("free", (d) => (reports(d) ? d.free_bytes : null), (d) => (reports(d) ? `${bytes(d.free_bytes)} of ${bytes(d.total_bytes)}` : "-")),

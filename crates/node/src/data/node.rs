@@ -184,6 +184,7 @@ impl<H: Host> DataNode<H> {
         let failures = machines.disks.tick(machines.host.now());
         machines.give_up_disks(failures);
         machines.announce_journal_pressure();
+        machines.announce_pool_pressure();
         machines.tell_damage();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);

@@ -480,6 +480,7 @@ fn epoch_of_primary(message: &Message) -> Option<Epoch> {
         | Message::FetchedBlocks { .. }
         | Message::JournalPressure { .. }
         | Message::LostHashes { .. }
+        | Message::PoolPressure(_)
         | Message::Withdrawn { .. } => None,
     }
 }

@@ -67,6 +67,8 @@ pub struct ModelStore {
     uncommitted_bytes: usize,
     pub most_uncommitted_bytes: usize,
     pub credits: u64,
+    /// As this node has heard it.
+    pub pool_pressures: BTreeMap<weft_types::DiskId, weft_types::devices::PoolPressure>,
     /// The journal is full with so much that is not checkpointed.
     pub journal_bytes: Option<usize>,
     /// Its checkpoints do not get on.
@@ -482,6 +484,10 @@ impl StoreView for ModelStore {
     fn credits_bytes(&self) -> u64 {
         let free = |capacity: u64| capacity.saturating_sub(self.present_blocks()) * BLOCK_SIZE as u64;
         self.capacity_blocks.map_or(self.credits, free)
+    }
+
+    fn pool_pressure(&self, disk: weft_types::DiskId) -> Option<weft_types::devices::PoolPressure> {
+        self.pool_pressures.get(&disk).copied()
     }
 
     fn journal_room_bytes(&self) -> u64 {

@@ -18,6 +18,7 @@ use super::Random;
 use super::name_changes::{self, NameChange, Order};
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage};
 use crate::inodes::Inodes;
+use crate::pool::Pool;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,6 +49,7 @@ pub enum PowerLoss {
 /// A simulated disk. Clones share it.
 #[derive(Clone)]
 pub struct SimDisk {
+    pool: Option<Arc<Pool>>,
     sim: Arc<Mutex<Sim>>,
 }
 
@@ -123,7 +125,13 @@ impl SimDisk {
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         let sim = Sim { capacity_bytes, ..Sim::default() };
-        Self { sim: Arc::new(Mutex::new(sim)) }
+        Self { sim: Arc::new(Mutex::new(sim)), pool: None }
+    }
+
+    /// The pool only tells the store its free space. It fails no write.
+    #[must_use]
+    pub fn on_pool(self, pool: Arc<Pool>) -> Self {
+        Self { pool: Some(pool), ..self }
     }
 
     /// Ends the life of every open file and lock; unsynced state survives as `loss` says. Power is on afterwards.
@@ -510,6 +518,10 @@ impl Inode {
 impl Disk for SimDisk {
     type File = SimFile;
     type Lock = SimLock;
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        self.pool.as_ref()
+    }
 
     fn elsewhere(&self, location: &str) -> io::Result<Self> {
         self.attached(location).ok_or_else(|| io::ErrorKind::NotFound.into())

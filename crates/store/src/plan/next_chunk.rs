@@ -228,12 +228,16 @@ impl<D: Disk> NextChunk<D> {
     /// The blocks reach the slot when the batch is submitted.
     pub(crate) fn write(&self, file: &Region<D::File>, batch: &mut Batch<D::File>, damage: &Damage) -> io::Result<()> {
         // Before the hashes that call them present: a block that is present never needs room again.
-        for (first, count) in runs(&self.filled).into_iter().filter(|_| !planted(Mutant::FillTakesNoRoom)) {
+        let (mut preallocated, mut written) = (runs(&self.filled), runs(&self.zeroed));
+        if batch.pool.as_ref().is_some_and(|pool| pool.stores_zeros()) {
+            written.append(&mut preallocated);
+        }
+        for (first, count) in preallocated.into_iter().filter(|_| !planted(Mutant::FillTakesNoRoom)) {
             let (offset, length) = (u64::from(first) * BLOCK_SIZE as u64, u64::from(count) * BLOCK_SIZE as u64);
             file.zero(offset, length)?;
         }
         // Written, and not zeroed by the filesystem: that may split extents or allocate anew, and find no room for it.
-        for (first, count) in runs(&self.zeroed) {
+        for (first, count) in written {
             for at in (first..first + count).step_by(BATCH_BLOCKS) {
                 batch.push(file, bytes_of_blocks(at), BATCH_BLOCKS.min((first + count - at) as usize))?.fill(0);
             }

@@ -16,6 +16,7 @@ use crate::error::{IoContext, Result};
 use crate::layout::{DATA_DIR, HASHES_FILE};
 use crate::mutants::{Mutant, planted};
 use crate::plan::Plan;
+use crate::pool::{self, PoolUse};
 use crate::region::Region;
 use crate::state::SlotState;
 use crate::superblock::{kept_for_opening, release_ballast, with_ballast, write_state};
@@ -40,12 +41,14 @@ impl<D: Disk> SlotCheckpoint<D> {
     pub(crate) fn run(&self, plan: &Plan<D>, ballast_released: &mut bool) -> Result<Committed> {
         let (files, allocation) = (&*self.slots.files, &mut *self.slots.allocation());
         allocation.release(files);
-        if self.task == SlotTask::ApplyOnFullDisk {
+        pool::require(plan.disk.pool(), PoolUse::Release).during("checkpoint")?;
+        if self.task == SlotTask::ApplyOnFullDisk && is_worth_the_ballast(plan)? {
             *ballast_released = true;
             trim::free_queued(files, allocation, &self.catalog, Reach::AllZones, &mut || true)
                 .during("freeing unused space")?;
             release_ballast(&plan.disk, kept_for_opening(plan.config.ballast_bytes))?;
         }
+        pool::require(plan.disk.pool(), PoolUse::Metadata).during("checkpoint")?;
         let mut txn =
             Transaction::begin(files, allocation, &plan.removals).during("opening the hashes and the index")?;
         match self.change_chunks(&mut txn, plan).and_then(|()| commit(&mut txn, plan, &self.catalog, ballast_released))
@@ -68,6 +71,14 @@ impl<D: Disk> SlotCheckpoint<D> {
         txn.undo(|change| change.is_adopted && !planted(Mutant::AdoptWhileUnapplied));
         if txn.is_empty() { Err(io::ErrorKind::StorageFull.into()).during("writing chunks") } else { Ok(()) }
     }
+}
+
+/// The volume that has filled a pool may take the ballast's space too, so there it is spent only on a checkpoint that frees some.
+fn is_worth_the_ballast<D: Disk>(plan: &Plan<D>) -> Result<bool> {
+    Ok(plan.disk.pool().is_none()
+        || planted(Mutant::BallastFeedsOtherVolume)
+        || !plan.removals.is_empty()
+        || plan.collect()?.values().any(|work| work.only_frees()))
 }
 
 fn commit<D: Disk>(

@@ -34,7 +34,7 @@ impl<'f, D: Disk> Written<'f, D> {
         Self {
             files,
             open: BTreeMap::new(),
-            batch: Batch::new(),
+            batch: Batch::new(files.disk.pool().cloned()),
             unsynced: Vec::new(),
             current: None,
             queued: Queued::default(),

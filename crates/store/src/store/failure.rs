@@ -33,7 +33,8 @@ impl<D: Disk> Store<D> {
     /// After a write or a sync whose outcome is unknown. `context` goes before the error's text.
     pub(crate) fn fail(&mut self, context: &str, error: &StoreError) -> StoreError {
         let reason = format!("{context}{error}");
-        if !error.is_no_space() || self.failure.is_some() || planted(Mutant::FullDiskFails) {
+        let is_pool_full = self.disk.pool().is_some_and(|pool| pool.explains_errors());
+        if !is_pool_full && (!error.is_no_space() || self.failure.is_some() || planted(Mutant::FullDiskFails)) {
             return self.poison(reason);
         }
         tracing::error!(disk = %self.disk.describe(), reason, "a disk is out of space, and has to be opened again");

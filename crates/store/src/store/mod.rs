@@ -15,6 +15,7 @@ mod failure;
 mod invariants;
 mod known_damage;
 mod loads;
+mod pool_pressure;
 mod query;
 mod recover;
 mod repair;

@@ -7,6 +7,7 @@ use super::checkpoint_state::Job;
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
 use crate::mutants::{Mutant, planted};
+use crate::pool::PoolUse;
 use crate::slots::{Reach, SlotTrim};
 use std::io;
 
@@ -40,7 +41,8 @@ impl<D: Disk> Store<D> {
     /// When the disk has failed.
     pub fn begin_trim(&mut self, work: TrimWork) -> Result<Option<TrimJob<D>>> {
         self.check()?;
-        if self.checkpoints.is_busy() || work == TrimWork::Sweep && self.config.swept_chunks == 0 {
+        let is_pool_full = self.disk.pool().is_some_and(|pool| !pool.allows(PoolUse::Release));
+        if self.checkpoints.is_busy() || is_pool_full || work == TrimWork::Sweep && self.config.swept_chunks == 0 {
             return Ok(None);
         }
         let job = self.plan_trim(work);

@@ -81,6 +81,7 @@ disk_methods! {
     sync_all() -> io::Result<()>;
     usage() -> io::Result<Usage>;
     filesystem() -> io::Result<Filesystem>;
+    pool() -> Option<&std::sync::Arc<crate::Pool>>;
     probe(path: &str) -> io::Result<()>;
     describe() -> String;
 }

@@ -1,12 +1,13 @@
 //! Device classes, external journals, quotas, I/O limits, the replication network and LUKS, as an administrator uses them.
 //!
-//! The ignored tests run with `cargo xtask test --long provisioning::encryption` and `provisioning::speed`.
+//! The ignored tests run with `cargo xtask test --long provisioning::encryption`, `provisioning::pools` and `provisioning::speed`.
 
 mod classes;
 mod encryption;
 mod hard_disk;
 mod limits;
 mod networks;
+mod pools;
 mod quotas;
 mod speed;
 

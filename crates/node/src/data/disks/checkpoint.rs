@@ -10,6 +10,7 @@ use crate::data::jobs::Completion;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use weft_store::{CheckpointOutcome, Disk, Store, StoreError, Streams, TrimJob, TrimOutcome, TrimWork};
+use weft_types::devices::PoolPressure;
 use weft_types::{BootTime, DiskId};
 
 /// Share of the journal in use from which it is checkpointed without pause.
@@ -88,7 +89,10 @@ impl<P: Pool> Checkpointing<P> {
         // The smaller a journal, the larger the part of it that clients may not have: they would wait before 0.3 of it is used.
         let short = || room::share_in_use(store) >= CHECKPOINT_FROM_SHARE;
         let pressed = !self.no_room
-            && (store.journal_pressure().fraction() >= CHECKPOINT_FROM || short() || store.has_checkpoint_backlog());
+            && (store.journal_pressure().fraction() >= CHECKPOINT_FROM
+                || short()
+                || store.has_checkpoint_backlog()
+                || store.pool_pressure() == Some(PoolPressure::Zeroing));
         if self.running {
             return Ok(());
         }

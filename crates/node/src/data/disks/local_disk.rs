@@ -14,6 +14,7 @@ use super::writing::Writing;
 use crate::data::group_key::GroupKey;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
+use crate::devices::watch::StackWatch;
 use crate::disk_faults::working_on;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeSet, VecDeque};
@@ -48,6 +49,7 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) latency: Latency,
     /// As the disk had it when it was opened. The scrub takes it over.
     pub(crate) scrub_progress: Option<Progress>,
+    pub(crate) stack: StackWatch,
     id: DiskId,
     cache_life: CacheLife,
     is_hard_disk: bool,
@@ -82,7 +84,7 @@ struct Syncing<P> {
 
 impl<H: Host> LocalDisk<H> {
     pub(crate) fn new(opened: OpenedDisk<H::Disk>, host: &H) -> std::io::Result<Self> {
-        let OpenedDisk { path, id, disk, store, cache_life, is_hard_disk, .. } = opened;
+        let OpenedDisk { path, id, disk, store, cache_life, is_hard_disk, stack, .. } = opened;
         // Its threads take this over.
         let _on = working_on(id);
         let (outcome, outcomes) = sync_channel(1);
@@ -114,6 +116,7 @@ impl<H: Host> LocalDisk<H> {
             id,
             cache_life,
             is_hard_disk,
+            stack,
             recent_reads: RecentReads::default(),
             was_stalled: false,
             failed,
@@ -147,6 +150,10 @@ impl<H: Host> LocalDisk<H> {
 
     /// After a failure: whether it was only a lack of space, and the next worker may open the disk. That one proves nothing of this run.
     pub(crate) fn leave_to_next_worker(&self) -> bool {
+        if self.stack.pool.as_ref().is_some_and(|pool| pool.explains_errors()) {
+            // A file system that has shut down has to be mounted again, and no proof outlives its mount.
+            return proof::renounce(&self.disk).err().is_none_or(|error| weft_store::is_device_failure(&error));
+        }
         (self.lacks_space || self.store.has_failed_for_space())
             && (planted(Mutant::ProveAfterNoSpace) || proof::renounce(&self.disk).is_ok())
     }

@@ -19,6 +19,7 @@ pub(crate) mod left_out;
 pub(crate) mod local_disk;
 pub(crate) mod opening;
 pub(crate) mod pacing;
+pub(crate) mod pool_pressures;
 pub(crate) mod proof;
 mod readers;
 pub(crate) mod reading;
@@ -32,6 +33,7 @@ use crate::data::jobs::ReadAge;
 use crate::disk_faults::working_on;
 use local_disk::LocalDisk;
 use opening::OpenedDisk;
+use pool_pressures::PoolPressures;
 use reading::RingRead;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,6 +57,7 @@ pub(crate) struct Disks<H: Host> {
     pub(crate) features: FeatureLevel,
     /// Of the disks of any node to which this shard's primaries write.
     pub(crate) pacing: pacing::Pacing,
+    pub(crate) pools: PoolPressures,
 }
 
 impl<H: Host> Disks<H> {
@@ -73,6 +76,7 @@ impl<H: Host> Disks<H> {
             failed_reads: BTreeMap::new(),
             features: FeatureLevel::default(),
             pacing: pacing::Pacing::default(),
+            pools: PoolPressures::default(),
         })
     }
 

@@ -5,6 +5,7 @@
 
 use super::left_out::{LeftOut, LeftOutDisk};
 use super::proof::{self, CacheLife, LastRun, MarkError};
+use crate::devices::watch::StackWatch;
 use crate::disk_changes::paths;
 use crate::disk_faults::{DiskFaults, Fault, working_on};
 use crate::disk_size;
@@ -89,6 +90,7 @@ pub struct OpenedDisk<D: Disk = NodeDisk> {
     pub(crate) store: Store<D>,
     pub(crate) cache_life: CacheLife,
     pub(crate) is_hard_disk: bool,
+    pub(crate) stack: StackWatch,
     pub(crate) last_run: LastRun,
 }
 
@@ -209,7 +211,7 @@ pub(crate) fn format_disk_with(
     let mut random = [0; 16];
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).map_err(|e| source(e.into()))?;
     let id = DiskId(u128::from_le_bytes(random));
-    let disk = NodeDisk::new(path).map_err(source)?;
+    let disk = NodeDisk::on_pool(path, StackWatch::start(path).map_err(source)?.pool).map_err(source)?;
     let (identity, config) = (Identity { cluster, disk: id, node }, disk_size::for_new(path, config).map_err(source)?);
     match journal {
         Some(journal) => Store::format_with_journal(&disk, identity, &config, journal)?,
@@ -288,7 +290,9 @@ pub fn open_disk(
     config: &StoreConfig,
 ) -> Result<OpenedDisk, OpenDiskError> {
     check_disk(path, cluster, node)?;
-    let disk = NodeDisk::new(path).map_err(|source| OpenDiskError::Directory { path: path.to_owned(), source })?;
+    let source = |source| OpenDiskError::Directory { path: path.to_owned(), source };
+    let stack = StackWatch::start(path).map_err(source)?;
+    let disk = NodeDisk::on_pool(path, stack.pool.clone()).map_err(source)?;
     let _on = working_on(weft_store::identity_of(&disk)?.disk);
     let journal = weft_store::journal_facts(&disk)?.location;
     let cache_life = || match &journal {
@@ -301,6 +305,7 @@ pub fn open_disk(
         tracing::warn!(%error, path = %path.display(), "the ballast stays larger than this disk needs");
     }
     opened.is_hard_disk = crate::devices::is_on_hard_disk(path);
+    opened.stack = stack;
     opened.store.refresh_space()?;
     Ok(opened)
 }
@@ -329,5 +334,14 @@ pub fn open_on<D: Disk>(
         disk = %id, path = %path.display(), last = %examined.incarnation, proven = examined.proof.is_some(), ?report,
         "disk opened"
     );
-    Ok(OpenedDisk { path: path.to_owned(), id, disk, store, cache_life, is_hard_disk: false, last_run: examined })
+    Ok(OpenedDisk {
+        path: path.to_owned(),
+        id,
+        disk,
+        store,
+        cache_life,
+        is_hard_disk: false,
+        stack: StackWatch::default(),
+        last_run: examined,
+    })
 }

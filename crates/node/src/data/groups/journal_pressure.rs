@@ -21,12 +21,12 @@ impl<H: Host> Machines<'_, H> {
         let pressed = slow.filter_map(|(id, disk)| Some((id, spacing_at(room::backlog_share(&disk.store))?)));
         for (disk, spacing) in pressed.collect::<Vec<_>>() {
             self.disks.pacing.heard(disk, spacing, now);
-            self.tell_primaries(disk, spacing);
+            let spacing_us = u32::try_from(spacing.as_micros()).unwrap_or(u32::MAX);
+            self.tell_primaries(disk, &Message::JournalPressure { spacing_us });
         }
     }
 
-    fn tell_primaries(&self, disk: DiskId, spacing: Duration) {
-        let spacing_us = u32::try_from(spacing.as_micros()).unwrap_or(u32::MAX);
+    pub(super) fn tell_primaries(&self, disk: DiskId, message: &Message) {
         let mut told = BTreeSet::new();
         for record in self.map.map.iter().flat_map(|map| &map.pgs).filter(|record| record.member(disk).is_some()) {
             let primary = record.primary_member().filter(|primary| !self.is_here(primary.node, primary.disk));
@@ -37,7 +37,7 @@ impl<H: Host> Machines<'_, H> {
                 from_incarnation: self.run.incarnation,
                 to: primary.disk,
                 to_incarnation: primary.incarnation,
-                message: Message::JournalPressure { spacing_us },
+                message: message.clone(),
             };
             // One that finds no room is repeated with the next tick.
             self.peers.send(primary.node, &envelope);

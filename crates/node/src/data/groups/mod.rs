@@ -18,6 +18,7 @@ mod extents;
 mod journal_pressure;
 pub(crate) mod peer_messages;
 pub(crate) mod placement;
+mod pool_pressure;
 mod suspension;
 pub(crate) mod view;
 mod withheld;
@@ -101,7 +102,12 @@ impl<H: Host> Machines<'_, H> {
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
         let committed = peer_messages::committed_by(&event);
-        group.replica.step(event, clock, &GroupView { store: &disk.store, pg: key.pg }, &mut actions);
+        group.replica.step(
+            event,
+            clock,
+            &GroupView { store: &disk.store, pg: key.pg, pools: &self.disks.pools },
+            &mut actions,
+        );
         self.counters.bytes_resynced +=
             committed.map_or(0, |committed| peer_messages::resynced_bytes(&actions, committed));
         self.groups.touched.insert(key);
@@ -138,7 +144,11 @@ impl<H: Host> Machines<'_, H> {
         let clock = self.clock();
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
-        group.replica.end_batch(clock, &GroupView { store: &disk.store, pg: key.pg }, &mut actions);
+        group.replica.end_batch(
+            clock,
+            &GroupView { store: &disk.store, pg: key.pg, pools: &self.disks.pools },
+            &mut actions,
+        );
         self.carry_out(key, &mut actions);
         self.groups.actions = actions;
     }

@@ -28,6 +28,9 @@ impl<H: Host> Machines<'_, H> {
         if let Message::JournalPressure { spacing_us } = envelope.message {
             return self.disks.pacing.heard(envelope.from, Duration::from_micros(spacing_us.into()), self.host.now());
         }
+        if let Message::PoolPressure(pressure) = envelope.message {
+            return self.disks.pools.heard(envelope.from, pressure, self.host.now());
+        }
         let key = GroupKey { pg: envelope.pg, disk: envelope.to };
         let began = Instant::now();
         let is_append = matches!(envelope.message, Message::Append(_));

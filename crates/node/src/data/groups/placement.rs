@@ -5,6 +5,7 @@
 
 use super::view::GroupView;
 use super::{Group, Machines};
+use crate::data::disks::pool_pressures::PoolPressures;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::disk_faults::working_on;
@@ -103,7 +104,7 @@ impl<H: Host> Machines<'_, H> {
             rejoin_patience: self.settings.rejoin_patience,
             last_ticket: if planted(Mutant::TicketsAnew) { 0 } else { self.groups.last_ticket },
         };
-        let view = GroupView { store: &disk.store, pg: key.pg };
+        let view = GroupView { store: &disk.store, pg: key.pg, pools: &PoolPressures::default() };
         let replica = Replica::new(config, view.saved_state(), &view);
         let others = others(map, key.disk);
         self.groups.groups.insert(key, Group { replica, chunk_size: volume.chunk_size, others });

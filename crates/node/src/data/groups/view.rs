@@ -4,6 +4,7 @@
 //! stands for it.
 
 use crate::data::disks::pacing::RESYNC_UNTIL_SHARE;
+use crate::data::disks::pool_pressures::PoolPressures;
 use crate::data::disks::room;
 use std::sync::Arc;
 use weft_proto::replication::{ChunkDigest, RemovedChunks, SessionRecords};
@@ -11,13 +12,16 @@ use weft_replication::{Changes, LogUnavailable, Lookup, RemovalMemory, SavedStat
 use weft_store::{
     CheckpointsFree, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store, StoreError,
 };
+use weft_types::devices::PoolPressure;
 use weft_types::{
-    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId, TruncateGeneration,
+    BlockRange, ChunkId, ChunkIndex, DiskId, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId,
+    TruncateGeneration,
 };
 
 pub(crate) struct GroupView<'a, D: Disk> {
     pub(crate) store: &'a Store<D>,
     pub(crate) pg: PgId,
+    pub(crate) pools: &'a PoolPressures,
 }
 
 impl<D: Disk> GroupView<'_, D> {
@@ -118,6 +122,10 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         // Only what the filesystem has room for. A journal that is short of room is emptied by the next checkpoint: writers
         // wait for that (see `waiting`), and must not be told that the disk is full.
         self.store.space().writable_bytes()
+    }
+
+    fn pool_pressure(&self, disk: DiskId) -> Option<PoolPressure> {
+        if disk == self.store.identity().disk { self.store.pool_pressure() } else { self.pools.of(disk) }
     }
 
     fn journal_room_bytes(&self) -> u64 {

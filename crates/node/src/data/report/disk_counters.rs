@@ -90,6 +90,7 @@ pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64>
     for (id, disk) in machines.disks.healthy() {
         counters.insert(format_counter(id), weft_store::FORMAT_VERSION.into());
         counters.insert(stalled_percent_counter(id), disk.latency.stalled_percent());
+        counters.extend(disk.stack.counters(id));
         let short = disk.store.inodes().filter(|inodes| inodes.are_short());
         counters.extend(short.map(|inodes| (inodes_left_counter(id), inodes.free)));
         let damage = disk.store.known_damage();

@@ -80,7 +80,8 @@ fn unheard(map: &AppliedMap) -> Vec<(GroupKey, Epoch)> {
 async fn catch_up<N: Access>(node: &N, key: GroupKey, epoch: Epoch) -> Result<(), String> {
     let mut unheard = node.act(|rooms| {
         let disk = rooms.machines.disks.get(key.disk).filter(|disk| disk.failure().is_none());
-        disk.map(|disk| Unheard::of(&GroupView { store: &disk.store, pg: key.pg })).ok_or("its disk has failed")
+        disk.map(|disk| Unheard::of(&GroupView { store: &disk.store, pg: key.pg, pools: &rooms.machines.disks.pools }))
+            .ok_or("its disk has failed")
     })?;
     let (mut truncated, mut deleted) = (0, 0);
     let mut after = Some(KnownAfter::START);

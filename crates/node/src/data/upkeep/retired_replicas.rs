@@ -79,7 +79,7 @@ async fn check<N: Access>(node: &N, key: GroupKey, reported: &Reported) -> Optio
     };
     let divergence = node.act(|rooms| {
         let disk = rooms.machines.disks.get(key.disk).filter(|_| !rooms.machines.groups.groups.contains_key(&key))?;
-        let view = GroupView { store: &disk.store, pg: key.pg };
+        let view = GroupView { store: &disk.store, pg: key.pg, pools: &rooms.machines.disks.pools };
         Some(Divergence::find(&view, view.saved_state(), &record, &history))
     })?;
     Some(match divergence {

@@ -6,6 +6,7 @@ use crate::events::ClientRequest;
 use crate::layers;
 use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
+use weft_types::devices::PoolPressure;
 use weft_types::{BLOCK_SIZE, Lineage, PresentBlocks};
 
 pub(super) enum Room {
@@ -39,6 +40,9 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
             return room_for_blocks(cx, needs, 2);
         }
     }
+    if let Some(room) = room_in_pools(cx, needs, request) {
+        return room;
+    }
     let (request, lineage) = (request.bare(), request.lineage());
     if matches!(request, ClientRequest::Write { .. } | ClientRequest::Fill(_)) && !journals_have_room(cx, needs) {
         return Room::Later;
@@ -53,6 +57,18 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
         _ => return Room::NOT_ASKED,
     };
     room_for_absent_blocks(cx, needs, (request, lineage), scope, extra)
+}
+
+/// Design 6.11. A replayed change was acknowledged before, so it may take the journal's own space.
+fn room_in_pools(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequest) -> Option<Room> {
+    let counting = needs.members.peers.iter().filter(|p| p.counts() && p.is_joined()).map(|p| p.disk);
+    let pressure = counting.chain([cx.core.config.disk]).filter_map(|disk| cx.view.pool_pressure(disk)).max()?;
+    match (pressure, request.bare()) {
+        _ if request.is_again() || planted(Mutant::OverwriteIntoFullPool) => None,
+        (PoolPressure::Full, ClientRequest::Write { .. } | ClientRequest::Fill(_)) => Some(Room::None),
+        (PoolPressure::Zeroing, ClientRequest::Fill(_)) => Some(Room::Later),
+        _ => None,
+    }
 }
 
 /// Counts only the blocks that the store lacks, and `extra` bytes.

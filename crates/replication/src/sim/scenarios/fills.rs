@@ -92,6 +92,33 @@ fn a_write_into_what_was_reserved_needs_no_room() {
 }
 
 #[test]
+fn a_full_pool_below_any_replica_refuses_overwrites_and_one_that_is_zeroing_delays_only_fills() {
+    use weft_types::devices::PoolPressure;
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            put(&mut world, 1, (0, 0), 5)?;
+            let announce = |world: &mut World, node, pressure: Option<PoolPressure>| {
+                let heard = pressure.map(|pressure| (crate::sim::meta::disk(node), pressure));
+                world.nodes.get_mut(&A).unwrap().store.pool_pressures = heard.into_iter().collect();
+            };
+            for (operation, node) in [(2, A), (3, C)] {
+                announce(&mut world, node, Some(PoolPressure::Full));
+                let overwrite = write_of(S, operation, 0, (0, 0), 7);
+                expect("an overwrite", ask(&mut world, overwrite, 500), Some(Err(DataError::NoSpace)))?;
+            }
+            announce(&mut world, B, Some(PoolPressure::Zeroing));
+            expect("a fill", ask(&mut world, fill_of(4, 1, (0, 1)), 200), None)?;
+            expect("a write", ask(&mut world, write_of(S, 5, 0, (0, 0), 8), 200), Some(Ok(Reply::Written)))?;
+            announce(&mut world, B, None);
+            heal_and_converge(&mut world)?;
+            expect("the fill that waited", presence(&mut world, 1)?, vec![(0, 1)])
+        },
+        &[Mutant::OverwriteIntoFullPool],
+    );
+}
+
+#[test]
 fn zeros_over_what_is_there_are_read_and_keep_its_room() {
     certify(
         |mutant| {

@@ -8,6 +8,7 @@ mod formatting;
 mod histories;
 mod holes;
 mod loads;
+mod pools;
 mod preallocation;
 mod removals;
 mod repairs;
