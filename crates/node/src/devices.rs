@@ -6,6 +6,7 @@
 //! | `stack` | the layers, and the space of pools |
 //! | `mapper`, `service` | the privileged calls, and the service that makes them for a confined node |
 //! | `watch` | the threads that follow the stack of an open disk |
+//! | `write_back` | the record of a disk's write-back cache |
 //!
 //! Guarantees: in doubt the class is unknown, and the directory counts as not encrypted. Must not know: what the cluster makes of it.
 
@@ -13,6 +14,7 @@ mod mapper;
 pub mod service;
 pub mod stack;
 pub mod watch;
+pub mod write_back;
 
 use stack::{Layer, Stack};
 use std::fs;
@@ -127,6 +129,11 @@ impl BlockDevice {
 
     fn has_mapped_part(&self) -> bool {
         self.with_all_below().iter().any(|device| device.mapped_number().is_some())
+    }
+
+    /// Whether a cache can be attached, or change its mode, while the device is in use.
+    fn can_change(&self) -> bool {
+        self.has_mapped_part() || self.with_all_below().iter().any(|device| device.0.join("bcache").exists())
     }
 }
 

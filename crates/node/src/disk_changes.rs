@@ -95,8 +95,8 @@ impl DiskChanges {
             };
             format_disk_with(path, journal.as_deref(), self.cluster, self.node, &config)?;
         }
-        let disk = open_disk(path, self.cluster, self.node, &config)?;
         let layout = &self.place.layout;
+        let disk = open_disk(layout, path, self.cluster, self.node, &config)?;
         paths::record(layout, [(path, disk.id)])
             .map_err(|source| DiskChangeError::Io { path: layout.directory().to_owned(), source })?;
         if !is_named {

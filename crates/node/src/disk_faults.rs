@@ -153,7 +153,7 @@ mod tests {
         let (cluster, node, config) = (ClusterId(1), NodeId(1), StoreConfig::small());
         let paths = |layout: &NodeLayout| ["bad", "good"].map(|name| layout.disk(Path::new(name)));
         let open = |layout: &NodeLayout| {
-            open_disks(&paths(layout), cluster, node, &config, &DiskFaults::load(layout, boot_time())).unwrap()
+            open_disks(layout, &paths(layout), cluster, node, &config, &DiskFaults::load(layout, boot_time())).unwrap()
         };
         if let Some(directory) = std::env::var_os(WORKER_OF) {
             let layout = NodeLayout::new(Path::new(&directory));

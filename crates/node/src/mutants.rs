@@ -11,6 +11,8 @@ weft_types::planted_bugs! {
     TrustGap,
     /// A disk whose write found no space proves to the next worker that nothing was lost (design 6.8).
     ProveAfterNoSpace,
+    /// A disk is opened although its write-back cache is gone (design 6.12).
+    OpenWithoutCache,
     /// What primaries have sequenced and not every member has is not bounded by the journals (decision 0018).
     NoJournalBound,
     /// Writes that too few replicas are up for wait in the node, and keep its room from other groups (design 5.3).

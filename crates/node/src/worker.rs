@@ -168,7 +168,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let keeps_queue_open = to_control.clone();
     let start = move || -> Result<(Vec<DataThread>, Vec<RegisterDisk>), StartError> {
         let faults = DiskFaults::load(&disks_layout, data::boot_time());
-        let mut disks = data::open_disks(&paths, cluster, node, &store, &faults)?;
+        let mut disks = data::open_disks(&disks_layout, &paths, cluster, node, &store, &faults)?;
         disks.match_paths(&disks_layout);
         crate::ineffective::warn_of_disks(&settings);
         crate::shared_space::examine(disks.disks.iter().map(|disk| (disk.path.as_path(), disk.id)));

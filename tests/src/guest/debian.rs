@@ -81,6 +81,24 @@ pub(super) fn with_device_mapper() -> PathBuf {
     })
 }
 
+/// Debian 13's QEMU, which runs a guest's AES and GHASH on the host's instructions. All its clocks run so many times slower.
+pub(super) fn slow_motion_qemu(factor: u32) -> Command {
+    let tree = isolation::outside(|| {
+        bootstrapped("debian-trixie-qemu", "trixie", |tree| {
+            let apt = ["apt-get", "install", "-y", "--no-install-recommends", "qemu-system-x86", "libfaketime"];
+            let _ = run(Command::new("chroot").arg(tree).args(apt));
+        })
+    });
+    let libraries = tree.join("usr/lib/x86_64-linux-gnu");
+    let mut qemu = Command::new(libraries.join("ld-linux-x86-64.so.2"));
+    qemu.arg("--preload").arg(libraries.join("faketime/libfaketimeMT.so.1"));
+    qemu.env("FAKETIME", format!("+0 x{}", 1.0 / f64::from(factor)));
+    qemu.arg("--library-path").arg(&libraries).arg(tree.join("usr/bin/qemu-system-x86_64"));
+    qemu.env("QEMU_MODULE_DIR", libraries.join("qemu"));
+    qemu.arg("-L").arg(tree.join("usr/share/qemu")).arg("-L").arg(tree.join("usr/share/seabios"));
+    qemu
+}
+
 fn server() -> PathBuf {
     extended("server", debian, "openssh-server sudo libpam-systemd")
 }

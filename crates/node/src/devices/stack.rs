@@ -140,6 +140,10 @@ impl Stack {
         for device in top.with_all_below().iter().filter_map(BlockDevice::mapped_number) {
             let target = targets.status(device)?;
             let unknown = || io::Error::other(format!("the status of {} is `{}`", target.kind, target.status));
+            // A failed cache no longer tells its mode.
+            if target.kind == "cache" && !target.status.contains(' ') {
+                return Err(unknown());
+            }
             let layer = Layer::of_target(&target);
             stack.layers.extend(layer);
             if layer == Some(Layer::Thin) {

@@ -5,7 +5,8 @@
 
 use super::BlockDevice;
 use super::service::{Request, ask};
-use super::stack::Stack;
+use super::stack::{Layer, Stack};
+use super::write_back::{CacheRecord, Parts};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -48,6 +49,7 @@ struct Seen {
     stack: Stack,
     is_unreadable: bool,
     has_failed_discard: bool,
+    has_failed_record: bool,
 }
 
 /// Clones share what was seen.
@@ -56,11 +58,27 @@ struct Device {
     number: u64,
     directory: PathBuf,
     seen: Arc<Mutex<Seen>>,
+    /// `None` while the disk is formatted.
+    cache: Option<Arc<Mutex<CacheRecord>>>,
+}
+
+impl Device {
+    fn record_cache(&self, stack: &Stack) {
+        let Some(record) = &self.cache else { return };
+        let top = stack.layers.contains(&Layer::WritebackCache).then(|| BlockDevice::numbered(self.number));
+        let done = locked(record).update(&Parts::below(top.flatten()));
+        let had_failed = std::mem::replace(&mut locked(&self.seen).has_failed_record, done.is_err());
+        if let (Err(error), false) = (done, had_failed) {
+            tracing::warn!(disk = %self.directory.display(), %error, "the write-back cache of a disk cannot be recorded");
+        }
+    }
 }
 
 impl PoolDevice for Device {
     fn measure(&self) -> Option<PoolSpace> {
-        let (read, seen) = (ask(&Request::Read { device: self.number }), &mut *locked(&self.seen));
+        let read = ask(&Request::Read { device: self.number });
+        read.iter().for_each(|stack| self.record_cache(stack));
+        let seen = &mut *locked(&self.seen);
         let was_unreadable = std::mem::replace(&mut seen.is_unreadable, read.is_err());
         match read {
             Ok(stack) => seen.stack = stack,
@@ -129,10 +147,11 @@ fn keep_discarding(pool: &Arc<Pool>, device: Device, step_bytes: u64) -> io::Res
 
 impl StackWatch {
     /// Blocks.
-    pub(crate) fn start(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn start(directory: &Path, cache: Option<CacheRecord>) -> io::Result<Self> {
         let seen = Arc::new(Mutex::new(Seen { stack: super::stack_below(directory), ..Seen::default() }));
         let (kind, number) = (locked(&seen).stack.pool_kind(), directory.metadata()?.dev());
-        let device = Device { number, directory: std::path::absolute(directory)?, seen: Arc::clone(&seen) };
+        let cache = cache.map(|record| Arc::new(Mutex::new(record)));
+        let device = Device { number, directory: std::path::absolute(directory)?, seen: Arc::clone(&seen), cache };
         let mut watch = Self { seen, pool: None, mapped: None };
         if let Some(kind) = kind {
             let pool = watch.pool.insert(Arc::new(Pool::new(kind, Box::new(device.clone()))));
@@ -144,7 +163,7 @@ impl StackWatch {
             let mut pools = locked(&POOLS);
             pools.retain(|(_, pool)| pool.strong_count() > 0);
             pools.push((directory.to_owned(), Arc::downgrade(pool)));
-        } else if BlockDevice::numbered(number).is_some_and(|top| top.has_mapped_part()) {
+        } else if BlockDevice::numbered(number).is_some_and(|top| top.can_change()) {
             repeat("weft-stack", watch.mapped.insert(Arc::new(device)), |device| {
                 device.measure();
                 STACK_INTERVAL

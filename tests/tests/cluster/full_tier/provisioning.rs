@@ -2,6 +2,7 @@
 //!
 //! The ignored tests run with `cargo xtask test --long provisioning::encryption`, `provisioning::pools` and `provisioning::speed`.
 
+mod caches;
 mod classes;
 mod encryption;
 mod hard_disk;
@@ -9,6 +10,7 @@ mod limits;
 mod networks;
 mod pools;
 mod quotas;
+mod servers;
 mod speed;
 
 use serde_json::Value;

@@ -6,6 +6,7 @@
 use super::left_out::{LeftOut, LeftOutDisk};
 use super::proof::{self, CacheLife, LastRun, MarkError};
 use crate::devices::watch::StackWatch;
+use crate::devices::write_back::{CacheError, CacheRecord};
 use crate::disk_changes::paths;
 use crate::disk_faults::{DiskFaults, Fault, working_on};
 use crate::disk_size;
@@ -28,6 +29,8 @@ pub enum OpenDiskError {
     Directory { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Cache(#[from] CacheError),
     #[error("{path}: cannot tell how the last run on this disk ended, or sync what it left: {source}")]
     LastRun { path: PathBuf, source: MarkError },
     #[error("{first} and {second} hold the same disk {disk}")]
@@ -55,6 +58,7 @@ impl OpenDiskError {
                 | StoreError::Corrupt { .. } => true,
                 _ => false,
             },
+            Self::Cache(_) => true,
             Self::LastRun { .. } | Self::Twice { .. } | Self::Thread(_) => false,
         }
     }
@@ -211,7 +215,7 @@ pub(crate) fn format_disk_with(
     let mut random = [0; 16];
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).map_err(|e| source(e.into()))?;
     let id = DiskId(u128::from_le_bytes(random));
-    let disk = NodeDisk::on_pool(path, StackWatch::start(path).map_err(source)?.pool).map_err(source)?;
+    let disk = NodeDisk::on_pool(path, StackWatch::start(path, None).map_err(source)?.pool).map_err(source)?;
     let (identity, config) = (Identity { cluster, disk: id, node }, disk_size::for_new(path, config).map_err(source)?);
     match journal {
         Some(journal) => Store::format_with_journal(&disk, identity, &config, journal)?,
@@ -226,6 +230,7 @@ pub(crate) fn format_disk_with(
 /// # Errors
 /// When one of them is not ours, is in use, or may not be accessed; the error names it.
 pub fn open_disks(
+    layout: &NodeLayout,
     paths: &[PathBuf],
     cluster: ClusterId,
     node: NodeId,
@@ -236,7 +241,7 @@ pub fn open_disks(
     for some in paths.chunks(DISKS_AT_ONCE) {
         let results = together("weft-open", some, |path| match with_too_many(faults, path) {
             Some(left_out) => Err(left_out),
-            None => Ok(open_disk(path, cluster, node, config)),
+            None => Ok(open_disk(layout, path, cluster, node, config)),
         });
         for (path, result) in some.iter().zip(results.map_err(OpenDiskError::Thread)?) {
             let left_out = match result {
@@ -284,6 +289,7 @@ pub fn needs_migration(path: &Path) -> bool {
 /// # Errors
 /// When it is not ours, broken, or cannot be looked at.
 pub fn open_disk(
+    layout: &NodeLayout,
     path: &Path,
     cluster: ClusterId,
     node: NodeId,
@@ -291,9 +297,12 @@ pub fn open_disk(
 ) -> Result<OpenedDisk, OpenDiskError> {
     check_disk(path, cluster, node)?;
     let source = |source| OpenDiskError::Directory { path: path.to_owned(), source };
-    let stack = StackWatch::start(path).map_err(source)?;
+    let id = weft_store::identity_of(&NodeDisk::new(path).map_err(source)?)?.disk;
+    let cache = CacheRecord::of(layout, id);
+    cache.check(path)?;
+    let stack = StackWatch::start(path, Some(cache)).map_err(source)?;
     let disk = NodeDisk::on_pool(path, stack.pool.clone()).map_err(source)?;
-    let _on = working_on(weft_store::identity_of(&disk)?.disk);
+    let _on = working_on(id);
     let journal = weft_store::journal_facts(&disk)?.location;
     let cache_life = || match &journal {
         Some(journal) => Ok(CacheLife::of(path)?.with_journal(&CacheLife::of(Path::new(journal))?)),

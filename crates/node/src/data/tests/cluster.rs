@@ -149,7 +149,15 @@ impl Cluster {
     pub(super) async fn start_node(&self, node: NodeId) {
         // Another test that starts a process in this moment has a copy of every lock until the process runs.
         let disks = loop {
-            match open_disks(&[self.disk_path(node)], CLUSTER, node, &store_config(), &Default::default()) {
+            let path = self.disk_path(node);
+            match open_disks(
+                &crate::layout::NodeLayout::new(&path),
+                &[path],
+                CLUSTER,
+                node,
+                &store_config(),
+                &Default::default(),
+            ) {
                 Err(OpenDiskError::Store(StoreError::Locked { .. })) => sleep(Duration::from_millis(5)).await,
                 opened => break opened.unwrap(),
             }

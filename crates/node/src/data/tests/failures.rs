@@ -149,9 +149,15 @@ fn a_clean_stop_is_proven_and_the_proof_is_used_up() {
         assert!(mark().contains("clean_stop"), "{}", mark());
         {
             let config = StoreConfig { segment_bytes: 512 << 10, ..StoreConfig::small() };
-            let disks =
-                open_disks(std::slice::from_ref(&path), super::cluster::CLUSTER, node, &config, &Default::default())
-                    .unwrap();
+            let disks = open_disks(
+                &crate::layout::NodeLayout::new(&path),
+                std::slice::from_ref(&path),
+                super::cluster::CLUSTER,
+                node,
+                &config,
+                &Default::default(),
+            )
+            .unwrap();
             assert_eq!(disks.previous_incarnation(), incarnation);
             assert_eq!(disks.registrations()[0].proof, Some(NothingLost { of: incarnation }));
         }
