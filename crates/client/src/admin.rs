@@ -26,6 +26,8 @@ use weft_types::{ErrorKind, KeyId, NodeId, VolumeId};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// For one answer, and for any progress of a digest.
 const NODE_DEADLINE: Duration = Duration::from_secs(60);
+/// A new disk's journal is written in full, and on a pool its ballast too: over a gigabyte, on a device that may be busy.
+const FORMAT_DEADLINE: Duration = Duration::from_secs(1800);
 /// After an answer that is none yet.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// While a node is waited for, the leader is asked so often whether it still lives.
@@ -162,8 +164,9 @@ impl AdminClient {
     /// # Errors
     /// `Unavailable` when it does not answer.
     pub async fn request_address(&self, address: SocketAddr, request: AdminRequest) -> Result<AdminReply, ErrorKind> {
-        let request = ControlRequest::Admin(request);
-        match self.network.control(address, request, NODE_DEADLINE).await {
+        let formats = matches!(request, AdminRequest::AddDisk { .. } | AdminRequest::AddDiskWith(_));
+        let deadline = if formats { FORMAT_DEADLINE } else { NODE_DEADLINE };
+        match self.network.control(address, ControlRequest::Admin(request), deadline).await {
             Ok(reply) => admin_reply(reply),
             Err(error) => Err(ErrorKind::Unavailable(format!("{address}: {error}"))),
         }

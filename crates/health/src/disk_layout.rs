@@ -10,7 +10,7 @@ use weft_meta::policy::Policies;
 use weft_node::devices::stack::Stack;
 use weft_node::devices::watch::failed_discards_counter;
 use weft_types::DiskId;
-use weft_types::map::DiskState;
+use weft_types::map::{DiskRecord, DiskState};
 
 /// The empty disks that are too small for a volume.
 fn unused(observed: &Observation) -> BTreeSet<DiskId> {
@@ -22,6 +22,21 @@ fn unused(observed: &Observation) -> BTreeSet<DiskId> {
         small.remove(&member.disk);
     }
     small
+}
+
+/// That of a plain device when the node does not answer.
+fn stack_below(observed: &Observation, disk: &DiskRecord) -> Stack {
+    report_of(observed, disk.node).map(|report| Stack::from_counters(&report.counters, disk.id)).unwrap_or_default()
+}
+
+pub(crate) fn remedy_for_space(observed: &Observation, disk: &DiskRecord) -> String {
+    let stack = stack_below(observed, disk);
+    if stack.pool.is_none() {
+        return "delete what is not needed, or make its file system larger".to_owned();
+    }
+    format!(
+        "it is on {stack}, so delete what is not needed, or extend the pool; a larger file system helps only if the pool has room"
+    )
 }
 
 pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
@@ -45,8 +60,7 @@ pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
             );
             warn(format!("file system of disk {id}"), what);
         }
-        let stack = report_of(observed, disk.node).map(|report| Stack::from_counters(&report.counters, disk.id));
-        if stack.is_some_and(|stack| stack.has_unreadable_pool()) {
+        if stack_below(observed, disk).has_unreadable_pool() {
             let what = format!(
                 "{name} is on a pool whose free space cannot be read, so the disk fails if the pool fills up: run `systemctl restart \
                  weft-devices.socket` on its node"
@@ -68,4 +82,21 @@ pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
         }
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verdict::tests::with_volume;
+
+    #[test]
+    fn the_remedy_for_a_full_disk_on_a_pool_names_the_pool() {
+        let observed = with_volume(3, |observed| {
+            let counters = [("thin", 1), ("pool_bytes", 100), ("pool_free_bytes", 3)];
+            observed.reports[0].1.counters.extend(counters.map(|(name, n)| (format!("{name}_below_{}", DiskId(1)), n)));
+        });
+        let [pooled, plain] = [0, 1].map(|at| remedy_for_space(&observed, &observed.status.map.disks[at]));
+        assert!(pooled.contains("thin (pool 97 % full)") && pooled.contains("extend the pool"), "{pooled}");
+        assert!(!plain.contains("pool"), "{plain}");
+    }
 }

@@ -49,7 +49,7 @@ fn active_disks(observed: &Observation) -> impl Iterator<Item = &DiskRecord> {
 fn stopped(observed: &Observation, disk: &DiskRecord, replicas: u64) -> Finding {
     let what = format!(
         "the resync of {replicas} replicas to {} has stopped, to keep its last free space for guests' writes: delete what is \
-         not needed, make its file system larger, or add a disk; it then continues by itself",
+         not needed, give it more space, or add a disk; it then continues by itself",
         disk_name(observed, disk)
     );
     of_disk(observed, disk, Finding::new(Severity::Warning, format!("resync to disk {}", short(disk.id)), what))

@@ -430,13 +430,13 @@ fn full_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             format!(", and it is short of inodes, with {left} left for new chunks (see `df -i`)")
         });
         let what = format!("{} is {used} % full, {} are free{inodes}", disk_name(observed, disk), units::bytes(*free));
+        let remedy = crate::disk_layout::remedy_for_space(observed, disk);
         let advice = match Fullness::of(used) {
             Fullness::Ample => return None,
-            Fullness::Filling => "delete what is not needed, or make its file system larger",
-            Fullness::NearlyFull => {
-                "free up space now: delete what is not needed, or make its file system larger; when it is full, \
-                 writes fail and guests are paused until space is freed"
-            }
+            Fullness::Filling => remedy,
+            Fullness::NearlyFull => format!(
+                "free up space now: {remedy}; when it is full, writes fail and guests are paused until space is freed"
+            ),
         };
         let severity = if used >= DISK_NEARLY_FULL_PERCENT { Severity::Problem } else { Severity::Warning };
         let finding = Finding::new(severity, format!("room of disk {short}"), format!("{what}: {advice}"));

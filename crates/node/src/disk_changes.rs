@@ -14,6 +14,7 @@ use crate::place::Place;
 use crate::setup::store_config;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use toml_edit::{Array, DocumentMut, TomlError, Value};
 use weft_local::files::Readers;
 use weft_types::{ClusterId, DiskId, NodeId};
@@ -64,12 +65,14 @@ pub struct DiskChanges {
     place: Place,
     cluster: ClusterId,
     node: NodeId,
+    /// Held from reading the configuration until it is written.
+    editing: Arc<Mutex<()>>,
 }
 
 impl DiskChanges {
     #[must_use]
-    pub const fn new(place: Place, cluster: ClusterId, node: NodeId) -> Self {
-        Self { place, cluster, node }
+    pub fn new(place: Place, cluster: ClusterId, node: NodeId) -> Self {
+        Self { place, cluster, node, editing: Arc::default() }
     }
 
     pub(crate) const fn place(&self) -> &Place {
@@ -83,9 +86,7 @@ impl DiskChanges {
     /// When the directory holds anything else, or cannot be used.
     pub fn add(&self, path: &Path, journal: Option<&Path>) -> Result<OpenedDisk, DiskChangeError> {
         self.check(path, journal)?;
-        let mut configuration = self.read()?;
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
-        let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
         weft_local::files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
         if crate::setup::is_empty(path).map_err(at)? {
@@ -97,9 +98,11 @@ impl DiskChanges {
         }
         let layout = &self.place.layout;
         let disk = open_disk(layout, path, self.cluster, self.node, &config)?;
+        let _editing = self.editing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut configuration = self.read()?;
         paths::record(layout, [(path, disk.id)])
             .map_err(|source| DiskChangeError::Io { path: layout.directory().to_owned(), source })?;
-        if !is_named {
+        if !self.paths(&configuration).iter().any(|(_, known)| known == path) {
             let mut named: Array = self.named(&configuration).into_iter().collect();
             named.push(path.to_string_lossy().into_owned());
             self.write(&mut configuration, named)?;
@@ -163,6 +166,7 @@ impl DiskChanges {
         if let Err(error) = crate::disk_copies::remove_all(path) {
             tracing::warn!(path = %path.display(), %error, "the copies of the metadata stay on the removed disk");
         }
+        let _editing = self.editing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut configuration = self.read()?;
         let left = self.paths(&configuration).into_iter().filter(|(_, known)| known != path);
         let left: Array = left.map(|(named, _)| named).collect();
@@ -222,6 +226,19 @@ impl std::fmt::Debug for OpenedDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disks_that_are_added_at_the_same_time_are_all_named() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("node.toml"), "listen = \"10.0.0.3\"\njournal_mib = 64\n").unwrap();
+        let changes = DiskChanges::new(Place::open(directory.path(), None).unwrap(), ClusterId(1), NodeId(3));
+        let added = ["second", "third"].map(|name| directory.path().join(name));
+        std::thread::scope(|scope| {
+            added.iter().for_each(|path| drop(scope.spawn(|| changes.add(path, None).map(drop).unwrap())));
+        });
+        let named = Place::open(directory.path(), None).unwrap().config.disks;
+        assert!(added.iter().all(|path| named.contains(path)), "{named:?}");
+    }
 
     #[test]
     fn the_configuration_follows_the_disks_and_keeps_its_comments() {

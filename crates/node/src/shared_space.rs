@@ -15,7 +15,7 @@ static POOLS: Mutex<Vec<(DiskId, Pool)>> = Mutex::new(Vec::new());
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is on the same file system or pool as the disk {}, so its space would count twice: mount its own device there (only for tests: \
+    "{} is on the same file system or pool as the disk {}, so its space would count twice: mount a device there that shares neither (only for tests: \
      {ALLOW_VARIABLE}=1 in the environment of the node and of this command allows it)",
     path.display(),
     other.display()

@@ -95,6 +95,8 @@ impl Node {
             maps: maps.clone(),
             data: data.clone(),
             route: route.clone(),
+            adding: tokio::sync::Mutex::default(),
+            formatting: std::cell::RefCell::default(),
         });
 
         let map_feed = Rc::new(MapFeed {

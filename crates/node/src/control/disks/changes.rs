@@ -10,6 +10,7 @@ use crate::control::leader::route::{Retry, Route};
 use crate::control::local_node::LocalNode;
 use crate::disk_changes::DiskChanges;
 use crate::preflight::check_writable;
+use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,6 +36,10 @@ pub(crate) struct Disks {
     pub(crate) maps: Rc<Maps>,
     pub(crate) data: Rc<DataLink>,
     pub(crate) route: Rc<Route>,
+    /// One disk is added at a time, so that the checks of the next one see it.
+    pub(crate) adding: tokio::sync::Mutex<()>,
+    /// The directory that is being formatted.
+    pub(crate) formatting: RefCell<Option<String>>,
 }
 
 impl Disks {
@@ -48,6 +53,12 @@ impl Disks {
 
     /// The checks of [`Self::add`], without a change.
     pub(crate) async fn check(&self, new: NewDisk) -> Result<(), ErrorKind> {
+        if self.formatting.borrow().as_deref().map(Path::new) == Some(Path::new(&new.path)) {
+            return Err(ErrorKind::Invalid(format!(
+                "{} is being formatted, and will appear in `weft disk list`",
+                new.path
+            )));
+        }
         let (changes, map) = (self.changes.clone(), self.maps.current());
         let report = self.data.ask(ASK_TIMEOUT, |reply| ToData::Report { reply }).await;
         // A new directory may take the place of a failed disk on the same file system.
@@ -78,12 +89,15 @@ impl Disks {
         let Some(incarnation) = self.local.incarnation() else {
             return Err(ErrorKind::Unavailable("this node has yet to open its disks".to_owned()));
         };
+        let _adding = self.adding.lock().await;
         self.check(new.clone()).await?;
         let (changes, label) = (self.changes.clone(), new.class);
+        self.formatting.replace(Some(new.path.clone()));
         // Its journal is filled with zeros, which takes seconds.
         let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new));
-        let made = tokio::task::spawn_blocking(add).await.map_err(failed)?;
-        let opened = made.map_err(|error| ErrorKind::Invalid(error.to_string()))?;
+        let made = tokio::task::spawn_blocking(add).await;
+        self.formatting.take();
+        let opened = made.map_err(failed)?.map_err(|error| ErrorKind::Invalid(error.to_string()))?;
         let (disk, capacity_bytes, path) = (opened.id, opened.usable_bytes(), opened.path.clone());
         let (done, taken) = oneshot::channel();
         self.data.send(ToData::AddDisk { disk: Box::new(opened), done }).await;

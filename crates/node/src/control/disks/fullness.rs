@@ -62,7 +62,7 @@ fn sentence(node: &str, disk: DiskId, used_percent: u8, free_bytes: u64, fullnes
     let what = format!("disk {disk} of node {node} is {used_percent} % full, {} MiB are free", free_bytes >> 20);
     match fullness {
         Fullness::Ample => format!("{what}: there is enough free space again"),
-        Fullness::Filling => format!("warning: {what}: delete what is not needed, or make its file system larger"),
+        Fullness::Filling => format!("warning: {what}: delete what is not needed, or give the disk more space"),
         Fullness::NearlyFull => {
             format!(
                 "error: {what}: free up space now; when it is full writes fail and guests are paused until space is freed"

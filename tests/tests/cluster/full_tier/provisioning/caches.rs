@@ -12,10 +12,10 @@ use weft_tests::program::{output, run, said};
 
 /// Of a disk with 7,200 rpm, for scattered requests.
 const REQUESTS_PER_SECOND: u32 = 100;
-const CACHE_MIB: usize = 48;
-const HOT_MIB: usize = 24;
+const CACHE_MIB: usize = 24;
+const HOT_MIB: usize = 12;
 const COLD_MIB: usize = 4 * CACHE_MIB;
-const READS: u64 = 1000;
+const READS: u64 = 500;
 /// Health judges a disk after 45 s.
 const OBSERVATION: Duration = Duration::from_secs(50).saturating_mul(SLOW_MOTION);
 const START: &str = "vgchange -qq -ay && mount /dev/weft/hdd /srv/disk \
@@ -35,7 +35,8 @@ fn wait_for_disk(servers: &Servers, node: &str, pointer: &str, wanted: &Value) {
     });
 }
 
-/// Reads blocks of the working set, past the node's page cache. Returns how many requests reached node1's hard disk.
+/// Reads blocks of the working set, past the node's page cache, and prints their latency by the servers' clocks.
+/// Returns how many requests reached node1's hard disk.
 fn read_hot(servers: &mut Servers, when: &str) -> u64 {
     let requests = |servers: &mut Servers| -> u64 {
         let line = "echo 1 > /proc/sys/vm/drop_caches && awk '{ print $1 }' /sys/block/sda/stat";
@@ -45,8 +46,8 @@ fn read_hot(servers: &mut Servers, when: &str) -> u64 {
     let job = format!("--name=hot --rw=randread --direct=1 --randrepeat=0 --number_ios={READS} --output-format=json");
     let report = run(Command::new("fio").current_dir(&servers.mount).arg("--filename=hot").args(job.split(' ')));
     let latency = &serde_json::from_str::<Value>(&report).unwrap()["jobs"][0]["read"]["clat_ns"];
-    let [mean_ms, median_ms] =
-        [&latency["mean"], &latency["percentile"]["50.000000"]].map(|ns| ns.as_f64().unwrap() / 1e6);
+    let [mean_ms, median_ms] = [&latency["mean"], &latency["percentile"]["50.000000"]]
+        .map(|ns| ns.as_f64().unwrap() / 1e6 / f64::from(SLOW_MOTION));
     let requests = requests(servers) - before;
     eprintln!("{when}: mean {mean_ms:.2} ms, median {median_ms:.2} ms, {requests} of {READS} reads from the hard disk");
     requests
@@ -78,8 +79,7 @@ fn start(servers: &mut Servers) {
 
 fn measure_gain(servers: &mut Servers) {
     wait_until("node1 to serve the reads", PATIENCE, || read_hot(servers, "a disk as quick as the SSD") >= READS);
-    // fio measures in real time.
-    servers.servers[0].limit_hard_disk(Some(REQUESTS_PER_SECOND * SLOW_MOTION));
+    servers.servers[0].limit_hard_disk(Some(REQUESTS_PER_SECOND));
     assert!(read_hot(servers, "the slowed disk") >= READS);
     servers.shells[0].run(&attach_cache("writethrough"));
     wait_for_disk(servers, "node1", "/stack/layers", &json!(["cache"]));

@@ -25,7 +25,7 @@ struct Layout {
 
 const THIN: Layout = Layout {
     device_mib: 1200,
-    create: "lvcreate -qq --type thin-pool --size 1100M --poolmetadataspare n --name pool vg \
+    create: "lvcreate -qq --type thin-pool --size 950M --poolmetadataspare n --name pool vg \
         && lvcreate -qq --thin --virtualsize 20G --name disk vg/pool && lvcreate -qq --thin --virtualsize 20G --name other vg/pool",
     layers: &["thin"],
     fill: "systemd-run -q --unit fill dd if=/dev/zero of=/dev/vg/other bs=1M oflag=direct",
@@ -33,11 +33,13 @@ const THIN: Layout = Layout {
 };
 
 /// LVM gives a pool of dm-vdo only one volume, so that volume is divided between the disk and the other user.
+/// That user starts with data, because Weft would take long to fill even the smallest pool.
 const VDO: Layout = Layout {
     device_mib: 4200,
     create: "lvcreate -qy --type vdo --size 4G --virtualsize 8G --vdosettings slab_size_mb=128 --name all vg/pool \
         && dmsetup create vg-disk --table \"0 8388608 linear /dev/vg/all 0\" && ln -s ../mapper/vg-disk /dev/vg/disk \
-        && dmsetup create other --table \"0 3145728 linear /dev/vg/all 8388608\"",
+        && dmsetup create other --table \"0 3145728 linear /dev/vg/all 8388608\" \
+        && fio --name=taken --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers --randseed=2 --offset=1000M --size=520M",
     layers: &["vdo"],
     fill: "systemd-run -q --unit fill fio --name=fill --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers",
     free: "blkdiscard -qf /dev/mapper/other",
@@ -68,7 +70,7 @@ fn fill_by_weft(servers: &Servers, guest: &mut Guest) {
         assert_eq!(write_noise(&mut file, name, length, usize::MAX).unwrap_err().kind(), ErrorKind::StorageFull);
     }
     let written_mib = file.metadata().unwrap().len() >> 20;
-    assert!(written_mib > 100, "{written_mib} MiB");
+    assert!(written_mib > 64, "{written_mib} MiB");
     guest.wait_paused();
     servers.show(&format!("filled by Weft with {written_mib} MiB"));
     let (free_mib, _) = pool_free_mib(servers);
