@@ -80,6 +80,8 @@ impl PoolDevice for Device {
         read.iter().for_each(|stack| self.record_cache(stack));
         let seen = &mut *locked(&self.seen);
         let was_unreadable = std::mem::replace(&mut seen.is_unreadable, read.is_err());
+        // A discard fails too while the service is out of reach. One that fails for another reason is repeated, and noted again.
+        seen.has_failed_discard &= !was_unreadable;
         match read {
             Ok(stack) => seen.stack = stack,
             Err(error) if seen.stack.pool_kind().is_some() && !was_unreadable => {

@@ -54,7 +54,8 @@ fn read_hot(servers: &mut Servers, when: &str) -> u64 {
 }
 
 /// node1 has its journal on its SSD, and by its label serves all reads.
-fn start(servers: &mut Servers) {
+fn start(isolation: &Isolation) -> Servers {
+    let mut servers = Servers::boot(isolation.files(), &[(Drive::HardDisk, 2048), (Drive::Ssd, 1024)]);
     servers.on_all(
         "vgcreate -q weft /dev/sda /dev/vda && lvcreate -qy --name hdd --extents 100%PVS weft /dev/sda \
          && mkfs.xfs -q /dev/weft/hdd && mkdir -p /srv/disk /srv/journals && mount /dev/weft/hdd /srv/disk",
@@ -66,7 +67,11 @@ fn start(servers: &mut Servers) {
          && mount /dev/weft/journals /srv/journals && systemctl stop weft \
          && weft disk move-journal /srv/disk/weft --to /srv/journals && systemctl start weft",
     );
-    servers.eventually(&format!("disk set {} --class ssd", id_on(servers, "node1")));
+    servers.eventually(&format!("disk set {} --class ssd", id_on(&servers, "node1")));
+    servers
+}
+
+fn write_files(servers: &mut Servers) {
     servers.create_and_mount("--replica 2 --class ssd,hdd");
     for (name, size_mib) in [("hot", HOT_MIB), ("cold", COLD_MIB)] {
         let mut file = File::create(servers.mount.join(name)).unwrap();
@@ -137,27 +142,25 @@ fn lose_ssd_with_the_power(servers: &mut Servers, at: usize) {
     drop(servers.shells.remove(at));
     servers.servers[at].drives.retain(|drive| *drive != Drive::Ssd);
     servers.shells.insert(at, servers.servers[at].boot());
-    eprintln!(
-        "{}",
-        servers.shells[at].run("lvconvert --yes --force --uncache weft/hdd && vgreduce --removemissing weft")
-    );
 }
 
 fn replace_disk(servers: &mut Servers, at: usize) {
     let disk = id_on(servers, &format!("node{}", at + 1));
     servers.shells[at]
         .run("truncate -s 2G /spare && mkfs.xfs -q /spare && mkdir /srv/spare && mount -o loop /spare /srv/spare");
-    servers
-        .weft(&format!("disk replace {disk} --with /srv/spare --class {} --yes", if at == 0 { "ssd" } else { "hdd" }));
+    servers.eventually(&format!(
+        "disk replace {disk} --with /srv/spare --class {} --yes",
+        if at == 0 { "ssd" } else { "hdd" }
+    ));
     servers.eventually("cluster health");
 }
 
 #[test]
 #[ignore = "installs Debian and boots four guests: cargo xtask test --long provisioning::caches"]
-fn a_cache_speeds_up_a_hard_disk_and_its_death_loses_nothing() {
+fn a_write_through_cache_speeds_up_a_hard_disk_and_loses_nothing() {
     let isolation = Isolation::enter();
-    let mut servers = Servers::boot(isolation.files(), &[(Drive::HardDisk, 2048), (Drive::Ssd, 1024)]);
-    start(&mut servers);
+    let mut servers = start(&isolation);
+    write_files(&mut servers);
     measure_gain(&mut servers);
     scans_leave_the_working_set(&mut servers);
     let mut guest = servers.boot_guest();
@@ -170,15 +173,34 @@ fn a_cache_speeds_up_a_hard_disk_and_its_death_loses_nothing() {
     cut_all_power(&mut servers, &mut guest);
 
     lose_ssd_with_the_power(&mut servers, 1);
+    servers.shells[1].run("lvconvert --yes --force --uncache weft/hdd && vgreduce --removemissing weft");
     servers.shells[1].run(START);
-    servers.eventually("cluster health");
-    servers.show("node2 without its write-through cache");
+    servers.finish(guest);
+}
+
+#[test]
+#[ignore = "installs Debian and boots four guests: cargo xtask test --long provisioning::caches"]
+fn a_dead_ssd_with_a_write_back_cache_or_a_journal_costs_its_disk_and_no_data() {
+    let isolation = Isolation::enter();
+    let mut servers = start(&isolation);
+    servers.shells[0].run(&attach_cache("writethrough"));
+    servers.shells[2].run(&attach_cache("writeback"));
+    servers.create_and_mount("--replica 3");
+    let mut guest = servers.boot_guest();
+    wait_for_disk(&servers, "node3", "/stack/layers", &json!(["writeback-cache"]));
+    let table = servers.shells[2].run("dmsetup table weft-hdd_corig");
 
     lose_ssd_with_the_power(&mut servers, 2);
-    // The file system may or may not survive the loss of its writes.
-    servers.shells[2].run(&format!("{START} || systemctl start weft"));
+    // LVM refuses to drop such a cache, so an administrator maps the hard disk by hand. Its file system may be beyond repair.
+    servers.shells[2].run(&format!("dmsetup create rescued --table '{}'", table.trim()));
+    let mounted = servers.shells[2]
+        .run("mount /dev/mapper/rescued /srv/disk 2> /dev/null && ls /srv/disk/weft; systemctl start weft");
     wait_for_disk(&servers, "node3", "/state", &json!("MISSING"));
-    eprintln!("{}", servers.weft("events --max 5"));
+    if mounted.contains("superblock") {
+        wait_until("the reason", PATIENCE, || {
+            servers.eventually("events --max 500").contains("had a write-back cache")
+        });
+    }
     servers.show("node3 without its write-back cache");
     replace_disk(&mut servers, 2);
 

@@ -39,7 +39,7 @@ const VDO: Layout = Layout {
     create: "lvcreate -qy --type vdo --size 4G --virtualsize 8G --vdosettings slab_size_mb=128 --name all vg/pool \
         && dmsetup create vg-disk --table \"0 8388608 linear /dev/vg/all 0\" && ln -s ../mapper/vg-disk /dev/vg/disk \
         && dmsetup create other --table \"0 3145728 linear /dev/vg/all 8388608\" \
-        && fio --name=taken --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers --randseed=2 --offset=1000M --size=520M",
+        && fio --name=taken --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers --randseed=2 --offset=1000M --size=485M",
     layers: &["vdo"],
     fill: "systemd-run -q --unit fill fio --name=fill --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers",
     free: "blkdiscard -qf /dev/mapper/other",
