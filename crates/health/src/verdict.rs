@@ -307,10 +307,10 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             ),
             DiskState::Missing if is_journal_apart => format!(
                 "{name} is missing or unreadable, or its journal on another device is (`weft disk list` shows where): mount both and \
-                 restart the node. If one is dead, {replace}"
+                 restart the node. If they are mounted, `weft events` gives the reason. If one is dead, {replace}"
             ),
             DiskState::Missing => {
-                format!("{name} is missing or unreadable: mount it and restart the node. If it is dead, {replace}")
+                format!("{name} is missing or unreadable: mount it and restart the node. If it is mounted, `weft events` gives the reason. If it is dead, {replace}")
             }
             DiskState::Active | DiskState::Removed => return None,
         };

@@ -21,6 +21,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use weft_store::{JournalFacts, RealDisk};
+use weft_types::DiskId;
 use weft_types::devices::{Detected, DeviceClass};
 
 const BLOCK_DEVICES: &str = "/sys/dev/block";
@@ -182,6 +183,11 @@ pub(crate) fn is_on_hard_disk(path: &Path) -> bool {
 #[must_use]
 pub fn journal_of(disk: &Path) -> Option<JournalFacts> {
     weft_store::journal_facts(&RealDisk::new(disk).ok()?).ok()
+}
+
+/// `None` when the directory is not a disk.
+pub(crate) fn disk_in(directory: &Path) -> Option<DiskId> {
+    Some(weft_store::identity_of(&RealDisk::new(directory).ok()?).ok()?.disk)
 }
 
 /// `None` when the directory is not a disk, for it may be a mount point without its file system.

@@ -39,6 +39,8 @@ enum Provisioning {
     Thick,
     /// On a thin or deduplicating pool.
     Pooled,
+    /// The same, but its size and free space are unknown.
+    UnreadablePool,
 }
 
 impl FileSystem {
@@ -50,15 +52,28 @@ impl FileSystem {
         let (total_bytes, free_bytes) = (stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize);
         let (usage, stack) = (Usage { total_bytes, free_bytes, inodes: None }, crate::devices::stack_below(existing));
         let Usage { total_bytes, free_bytes, .. } = stack.pool.map_or(usage, |pool| usage.within(pool));
-        let provisioning = if stack.pool_kind().is_some() { Provisioning::Pooled } else { Provisioning::Thick };
+        let provisioning = match (stack.pool_kind(), stack.pool) {
+            (None, _) => Provisioning::Thick,
+            (Some(_), Some(_)) => Provisioning::Pooled,
+            (Some(_), None) => Provisioning::UnreadablePool,
+        };
         Ok(Self { device: fs::metadata(existing)?.dev(), total_bytes, free_bytes, provisioning })
     }
 
     /// Other volumes can take the free space of a pool, so there the ballast also holds the space of the reserve.
     fn config(self, config: &StoreConfig, journal_bytes: u64) -> StoreConfig {
         let config = fitted(config, self.total_bytes, journal_bytes);
-        let held_bytes = if self.provisioning == Provisioning::Pooled { config.reserve_bytes } else { 0 };
+        let held_bytes = if self.provisioning == Provisioning::Thick { 0 } else { config.reserve_bytes };
         StoreConfig { ballast_bytes: config.ballast_bytes + held_bytes, ..config }
+    }
+
+    /// A ballast that grew by the file system's size could fill a pool that cannot be read.
+    fn config_for_existing(self, config: &StoreConfig, journal_bytes: u64, present_ballast_bytes: u64) -> StoreConfig {
+        let config = self.config(config, journal_bytes);
+        if self.provisioning != Provisioning::UnreadablePool {
+            return config;
+        }
+        StoreConfig { ballast_bytes: config.ballast_bytes.min(present_ballast_bytes), ..config }
     }
 
     /// For so many new disks. They share the reserve, because each one measures the same free space.
@@ -159,7 +174,10 @@ pub(crate) fn for_new(path: &Path, config: &StoreConfig) -> io::Result<StoreConf
 /// The configuration with which to open the disk at `path`. One that cannot be measured keeps the full sizes, and the store reports its fault.
 pub(crate) fn for_existing(path: &Path, config: &StoreConfig) -> StoreConfig {
     match (FileSystem::at(path), journal_bytes(path)) {
-        (Ok(system), Ok(journal_bytes)) => system.config(config, journal_bytes),
+        (Ok(system), Ok(journal_bytes)) => {
+            let ballast_bytes = fs::metadata(path.join(BALLAST_FILE)).map_or(0, |ballast| ballast.len());
+            system.config_for_existing(config, journal_bytes, ballast_bytes)
+        }
         _ => config.clone(),
     }
 }
@@ -192,6 +210,15 @@ mod tests {
         for (total_mib, journal_mib) in [(2048, 512), (8192, 64), (16 << 20, 65_536)] {
             assert_eq!(reserve_and_ballast_mib(total_mib, journal_mib), (512, 256));
         }
+    }
+
+    #[test]
+    fn a_ballast_does_not_grow_into_a_pool_that_cannot_be_read() {
+        let ballast_mib = |provisioning| {
+            let system = FileSystem { device: 0, total_bytes: 500 << 30, free_bytes: 500 << 30, provisioning };
+            system.config_for_existing(&StoreConfig::default(), 64 << 20, 192 << 20).ballast_bytes >> 20
+        };
+        assert_eq!([Provisioning::Pooled, Provisioning::UnreadablePool].map(ballast_mib), [768, 192]);
     }
 
     #[test]

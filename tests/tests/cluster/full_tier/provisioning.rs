@@ -1,6 +1,6 @@
 //! Device classes, external journals, quotas, I/O limits, the replication network and LUKS, as an administrator uses them.
 //!
-//! The ignored tests run with `cargo xtask test --long provisioning::encryption`, `provisioning::pools` and `provisioning::speed`.
+//! The ignored tests run with `cargo xtask test --long provisioning::encryption`, `provisioning::caches`, `provisioning::pools` and `provisioning::speed`.
 
 mod caches;
 mod classes;
@@ -10,6 +10,7 @@ mod limits;
 mod networks;
 mod pools;
 mod quotas;
+mod removed_disks;
 mod servers;
 mod speed;
 

@@ -66,9 +66,15 @@ impl Disks {
             |disk: &DiskReport| map.disks.iter().any(|it| it.id == disk.disk && it.state == DiskState::Active);
         let others: Vec<_> =
             report.into_iter().flat_map(|it| it.disks).filter(is_active).map(|it| it.path.into()).collect();
+        let is_retired = |disk: &&DiskRecord| matches!(disk.state, DiskState::Removed | DiskState::Failed);
+        let retired: Vec<DiskId> = map.disks.iter().filter(is_retired).map(|disk| disk.id).collect();
         let check = move || {
             let (path, journal) = (Path::new(&new.path), new.journal.as_deref().map(Path::new));
             changes.check(path, journal).map_err(|error| error.to_string())?;
+            // The leader would refuse it too, but only after this node has opened it.
+            if crate::devices::disk_in(path).is_some_and(|disk| retired.contains(&disk)) {
+                return Err(format!("{} holds a disk that has failed or was removed: empty it first", path.display()));
+            }
             crate::shared_space::check(path, others.into_iter()).map_err(|error| error.to_string())?;
             std::iter::once(path).chain(journal).try_for_each(check_writable)
         };

@@ -41,7 +41,10 @@ const VDO: Layout = Layout {
         && dmsetup create other --table \"0 3145728 linear /dev/vg/all 8388608\" \
         && fio --name=taken --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers --randseed=2 --offset=1000M --size=485M",
     layers: &["vdo"],
-    fill: "systemd-run -q --unit fill fio --name=fill --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers",
+    // The threads of dm-vdo would leave the node no time on the one emulated processor.
+    fill: "renice 15 $(grep -l '^vdo[0-9]' /proc/[0-9]*/comm | cut -d/ -f3) > /dev/null; systemd-run -q --unit fill sh -c ' \
+        fill() { fio --name=fill --filename=/dev/mapper/other --rw=write --bs=1M --direct=1 --refill_buffers $$1 $$2; }; \
+        fill --size=330M; until test -e /run/paused; do sleep 1; done; fill --offset=330M --randseed=3'",
     free: "blkdiscard -qf /dev/mapper/other",
 };
 
@@ -85,17 +88,37 @@ fn fill_by_other_volumes(servers: &mut Servers, guest: &mut Guest, layout: &Layo
     servers.on_all(layout.fill);
     guest.wait_paused();
     // A pool stays full until it fails the writes that wait.
-    servers.on_all("while systemctl -q is-active fill; do sleep 1; done");
-    wait_until("the pools to be seen as full", PATIENCE, || pool_free_mib(servers).1 <= 1);
+    servers
+        .on_all("touch /run/paused; while systemctl -q is-active fill; do sleep 1; done; systemctl -q is-failed fill");
     servers.show("filled by other volumes");
-    let reserved = servers.mount.join("reserved");
-    if reserved.exists() {
-        fs::remove_file(reserved).unwrap();
+    if layout.layers == THIN.layers {
+        wait_until("the pools to be seen as full", PATIENCE, || pool_free_mib(servers).1 <= 1);
+        fs::remove_file(servers.mount.join("reserved")).unwrap();
         wait_until("a deletion to reach the full pools", PATIENCE, || pool_free_mib(servers).0 > RESERVED_MIB / 2);
         servers.show("after a deletion");
     }
     servers.on_all(layout.free);
+    if layout.layers == VDO.layers {
+        mount_again_what_has_shut_down(servers);
+    }
     guest.resume();
+}
+
+/// A full dm-vdo fails every write, also one to the file system's own journal. These are the steps of POOLS.md for that case.
+fn mount_again_what_has_shut_down(servers: &mut Servers) {
+    for at in 0..servers.shells.len() {
+        let node = format!("node{}", at + 1);
+        let is_writable =
+            servers.shells[at].run("touch /srv/disk/probe 2> /dev/null && echo yes; true").contains("yes");
+        let state = servers.disk_of(&node)["state"].clone();
+        eprintln!("{node}: the disk is {state}, writable: {is_writable}");
+        assert_ne!(state, "FAILED");
+        if !is_writable || state != "active" {
+            servers.shells[at]
+                .run("systemctl stop weft && umount /srv/disk && mount /dev/vg/disk /srv/disk && systemctl start weft");
+        }
+    }
+    servers.eventually("cluster health");
 }
 
 fn survives_full_pools(layout: &Layout, file_system: &str) {
