@@ -63,8 +63,7 @@ mod writers;
 pub mod xml;
 
 pub use agent::run;
+pub use weft_types::LEAVING_MARK;
 
 /// What `weft client list` shows for the session of an agent.
 pub const AGENT_PROGRAM: &str = "weft ha run";
-/// Exists while this host is being shut down.
-pub const LEAVING_MARK: &str = "/run/weft/ha/leaving";

@@ -19,6 +19,7 @@
 //! | `rebuilds` | when rebuilds begin, and the free space for them |
 //! | `client_network` | control traffic that has fallen back to the replication network |
 //! | `sickness` | quarantines, nodes that flap, parties that cannot reach each other |
+//! | `shutdowns` | nodes that still run while their machines shut down |
 //! | `slow_disks` | nodes for whose disks writes wait |
 //! | `system_disks` | nodes whose metadata log syncs slowly or lacks space |
 //! | `disk_layout` | disks that are too small, share a file system, or ignore fsync |
@@ -57,6 +58,7 @@ mod protected_vms;
 mod provisioning;
 mod rebuilds;
 mod recovery;
+mod shutdowns;
 mod sickness;
 mod slow_disks;
 mod system_disks;

@@ -84,6 +84,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     for (node, report) in &observed.reports {
         crate::data_threads::findings(name_of(&observed.status.map, *node), report).into_iter().for_each(&mut add);
         troubled_groups(name_of(map, *node), report).for_each(&mut add);
+        crate::shutdowns::finding(name_of(map, *node), report).into_iter().for_each(&mut add);
         crate::system_disks::finding(name_of(map, *node), report).into_iter().for_each(&mut add);
         crate::system_disks::lack_of_space(name_of(map, *node), report).into_iter().for_each(&mut add);
         crate::client_network::finding(name_of(map, *node), report, |id| name_of(map, id))
@@ -221,7 +222,8 @@ fn may_reboot(observed: &Observation) -> Vec<String> {
         return Vec::new();
     }
     for node in &mut map.nodes {
-        if node.state == NodeState::Live && !report_of(observed, node.id).is_some_and(|report| report.lease_held) {
+        let stays = |report: &NodeReport| report.lease_held && !crate::shutdowns::is_under_way(report);
+        if node.state == NodeState::Live && !report_of(observed, node.id).is_some_and(stays) {
             node.state = NodeState::Down;
         }
     }

@@ -62,6 +62,8 @@ pub use weft_raft::check_saved;
 
 /// The counter of a node's report by which health finds the mounts on the node's machine.
 pub const HOST_NAME_COUNTER: &str = "host_name_hash";
+/// A node reports this counter only while its machine is being shut down.
+pub const SHUTDOWN_COUNTER: &str = "machine_shutting_down";
 
 /// Fits into a number of JSON.
 #[must_use]

@@ -61,3 +61,6 @@ pub use position::{Epoch, LogPosition, LossGeneration, MapVersion, Sequence, Set
 pub use session_kind::{SessionKind, SessionTiming};
 pub use shard::ShardIndex;
 pub use time::BootTime;
+
+/// This file exists while the machine is being shut down.
+pub const LEAVING_MARK: &str = "/run/weft/ha/leaving";

@@ -1,6 +1,6 @@
 //! `weft ha linger`: holds up the end of this machine's node while other hosts shut their guests down.
 //!
-//! Guarantees: it changes nothing, and returns in time whatever the cluster does.
+//! Guarantees: it changes nothing in the cluster, and returns in time whatever the cluster does.
 
 use crate::locate::NODE_DIRECTORY;
 use futures_util::FutureExt as _;
@@ -11,6 +11,7 @@ use weft_admin::Admin;
 use weft_command::{Outcome, While, log};
 use weft_ha::linger;
 use weft_ha::store::{self, Records};
+use weft_local::files::{self, Readers};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::ControlReply;
 use weft_types::ErrorKind;
@@ -22,6 +23,8 @@ const SILENCE_ENDS_AFTER: Duration = Duration::from_secs(20);
 pub fn run() -> Outcome {
     let marked_at = std::fs::metadata(weft_ha::LEAVING_MARK).and_then(|mark| mark.modified());
     let (before, began) = (marked_at.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default(), Instant::now());
+    // Health must know that this node is about to stop, also on a machine that runs no agent.
+    mark_leaving().doing("mark the shutdown").unwrap_or_else(log::line);
     // The machine may have no other identity.
     let admin = Admin::connect_as_node(Path::new(NODE_DIRECTORY), weft_admin::PATIENCE)?;
     let (mut answered_at, mut said) = (began, BTreeSet::new());
@@ -42,6 +45,12 @@ pub fn run() -> Outcome {
         std::thread::sleep(LOOK_EVERY);
     }
     Ok(())
+}
+
+fn mark_leaving() -> std::io::Result<()> {
+    let mark = Path::new(weft_ha::LEAVING_MARK);
+    mark.parent().map_or(Ok(()), |directory| files::make_directory(directory, Readers::OwnerOnly))?;
+    std::fs::File::options().create(true).append(true).open(mark).map(drop)
 }
 
 fn awaited(admin: &Admin, elapsed: Duration) -> Outcome<BTreeSet<String>> {

@@ -57,6 +57,8 @@ impl NodeReporter {
         ]);
         report.counters.extend(weft_transport::program::running().counters());
         report.counters.push(crate::preflight::restart::counter(&self.place).await);
+        let is_leaving = std::path::Path::new(weft_types::LEAVING_MARK).exists();
+        report.counters.extend(is_leaving.then(|| (crate::SHUTDOWN_COUNTER.to_owned(), 1)));
         report.counters.extend(crate::volatile::counters());
         report.counters.extend(crate::shared_space::counters(&report.disks));
         report.counters.extend(crate::full_directory::counters(self.place.layout.directory()));

@@ -203,6 +203,8 @@ fn each_vm_that_is_shown_with_a_standby_comes_back() {
     until(&machines[leaving], "weft cluster health");
     machines[leaving].types("virsh list --name | xargs -n1 virsh suspend");
     machines[leaving].begin_poweroff();
+    let warned = "weft cluster health > /run/health && grep 'is shutting down' /run/health";
+    until(&machines[(leaving + 1) % 3], &format!("{warned} && grep 'no node may be rebooted' /run/health"));
     machines[leaving].wait_off(PATIENCE);
     for other in [1, 2].map(|step| &machines[(leaving + step) % 3]) {
         // The source's libvirt has given the images back to root, as HA.md says.
