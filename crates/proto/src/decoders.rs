@@ -86,8 +86,8 @@ fn cut(bytes: &[u8], piece: usize) -> Option<Vec<Frame>> {
     let mut decoder = FrameDecoder::new();
     let mut frames = Vec::new();
     for mut part in bytes.chunks(piece.min(bytes.len().max(1))) {
-        while let Some(frame) = decoder.push(&mut part).ok()? {
-            frames.push(frame);
+        while !part.is_empty() {
+            frames.extend(decoder.push(&mut part).ok()?);
         }
     }
     Some(frames)

@@ -15,8 +15,9 @@ use weft_types::limits::{MAX_FRAME_HEADER_BYTES, MAX_FRAME_PAYLOAD_BYTES};
 
 /// Bytes before the header of a frame.
 pub const FRAME_PREFIX_BYTES: usize = 20;
-/// A payload of this size or more is received aligned, so that the store can write it directly without a copy.
-const ALIGNED_PAYLOAD_BYTES: usize = 64 << 10;
+/// A payload of this size or more gets its buffer only after the header, so that a receiver can make it wait. The buffer is aligned, so that
+/// the store can write it directly without a copy.
+pub const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 
 /// What a frame is for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -250,7 +251,42 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
 pub struct FrameDecoder {
     prefix: [u8; FRAME_PREFIX_BYTES],
     prefix_filled: usize,
-    body: Option<(FramePrefix, BytesMut)>,
+    body: Option<Body>,
+}
+
+/// What has come of a frame after its prefix.
+#[derive(Debug)]
+struct Body {
+    prefix: FramePrefix,
+    bytes: BytesMut,
+    /// The length for which `bytes` was allocated: of the header alone until a large payload is taken.
+    room_bytes: usize,
+}
+
+impl Body {
+    fn new(prefix: FramePrefix) -> Self {
+        let payload_bytes = if prefix.payload_bytes < LARGE_PAYLOAD_BYTES { prefix.payload_bytes } else { 0 };
+        let room_bytes = prefix.header_bytes + payload_bytes;
+        Self { prefix, bytes: BytesMut::with_capacity(room_bytes), room_bytes }
+    }
+
+    const fn whole_bytes(&self) -> usize {
+        self.prefix.header_bytes + self.prefix.payload_bytes
+    }
+
+    fn is_before_large_payload(&self) -> bool {
+        self.bytes.len() == self.room_bytes && self.room_bytes < self.whole_bytes()
+    }
+
+    /// Allocates the buffer of a large payload if that comes next, and returns how many bytes the buffer still takes.
+    fn make_room(&mut self) -> usize {
+        if self.is_before_large_payload() {
+            let mut whole = weft_types::aligned::with_capacity(self.prefix.header_bytes, self.prefix.payload_bytes);
+            whole.extend_from_slice(&self.bytes);
+            (self.bytes, self.room_bytes) = (whole, self.whole_bytes());
+        }
+        self.room_bytes - self.bytes.len()
+    }
 }
 
 impl FrameDecoder {
@@ -259,13 +295,16 @@ impl FrameDecoder {
         Self::default()
     }
 
-    /// Takes what it needs from the front of `input`; returns a frame as soon as one is complete. Call it again with
-    /// the rest until it returns `None`.
+    /// Takes what it needs from the front of `input`; returns a frame as soon as one is complete. It also stops
+    /// [before a large payload](Self::before_large_payload). Call it again with the rest until that is empty.
     ///
     /// # Errors
     /// When the bytes are no frame. The decoder must not be used after that.
     pub fn push(&mut self, input: &mut &[u8]) -> Result<Option<Frame>, FrameError> {
-        if self.body.is_none() {
+        let (body, wanted_bytes) = if let Some(body) = &mut self.body {
+            let wanted_bytes = body.make_room();
+            (body, wanted_bytes)
+        } else {
             let take = (FRAME_PREFIX_BYTES - self.prefix_filled).min(input.len());
             let (now, rest) = input.split_at(take);
             self.prefix[self.prefix_filled..self.prefix_filled + take].copy_from_slice(now);
@@ -274,42 +313,36 @@ impl FrameDecoder {
             if self.prefix_filled < FRAME_PREFIX_BYTES {
                 return Ok(None);
             }
-            let prefix = FramePrefix::decode(&self.prefix)?;
-            let body = if prefix.payload_bytes >= ALIGNED_PAYLOAD_BYTES {
-                weft_types::aligned::with_capacity(prefix.header_bytes, prefix.payload_bytes)
-            } else {
-                BytesMut::with_capacity(prefix.header_bytes + prefix.payload_bytes)
-            };
-            self.body = Some((prefix, body));
-        }
-        let Some((prefix, body)) = self.body.as_mut() else { return Ok(None) };
-        let take = (prefix.header_bytes + prefix.payload_bytes - body.len()).min(input.len());
-        let (now, rest) = input.split_at(take);
-        body.extend_from_slice(now);
+            let body = self.body.insert(Body::new(FramePrefix::decode(&self.prefix)?));
+            let wanted_bytes = body.room_bytes;
+            (body, wanted_bytes)
+        };
+        let (now, rest) = input.split_at(wanted_bytes.min(input.len()));
+        body.bytes.extend_from_slice(now);
         *input = rest;
-        if body.len() < prefix.header_bytes + prefix.payload_bytes {
+        let Some(Body { prefix, bytes, .. }) = self.body.take_if(|body| body.bytes.len() == body.whole_bytes()) else {
             return Ok(None);
-        }
-        let Some((prefix, body)) = self.body.take() else { return Ok(None) };
+        };
         self.prefix_filled = 0;
-        let mut payload = body.freeze();
+        let mut payload = bytes.freeze();
         let header = payload.split_to(prefix.header_bytes);
         let FramePrefix { kind, service, correlation, .. } = prefix;
         Ok(Some(Frame { kind, service, correlation, header, payload }))
     }
 
-    /// The frame of which a part has come, with its header, if that is there.
+    /// The prefix and header of a frame whose large payload comes next. That takes no memory until [`Self::push`] or [`Self::body_to_fill`]
+    /// is called again.
     #[must_use]
-    pub fn begun(&self) -> Option<(&FramePrefix, &[u8])> {
-        let (prefix, body) = self.body.as_ref()?;
-        Some((prefix, body.get(..prefix.header_bytes)?))
+    pub fn before_large_payload(&self) -> Option<(&FramePrefix, &[u8])> {
+        let body = self.body.as_ref().filter(|body| body.is_before_large_payload())?;
+        Some((&body.prefix, &body.bytes))
     }
 
     /// The buffer of the frame whose header has come, and how much a transport may append to it. [`Self::push`] gets at least the last byte.
     pub fn body_to_fill(&mut self) -> Option<(&mut BytesMut, usize)> {
-        let (prefix, body) = self.body.as_mut().filter(|(prefix, body)| body.len() >= prefix.header_bytes)?;
-        let missing_bytes = prefix.header_bytes + prefix.payload_bytes - body.len();
-        Some((body, missing_bytes.saturating_sub(1)))
+        let body = self.body.as_mut().filter(|body| body.bytes.len() >= body.prefix.header_bytes)?;
+        let missing_bytes = body.make_room();
+        Some((&mut body.bytes, missing_bytes.saturating_sub(1)))
     }
 
     /// Whether the bytes so far end on a frame boundary.
@@ -366,12 +399,32 @@ mod tests {
     }
 
     #[test]
-    fn a_large_payload_arrives_aligned() {
-        let mut out = BytesMut::new();
-        encode(FrameKind::Request, Service::Data, 1, &"a header", ALIGNED_PAYLOAD_BYTES, &mut out).unwrap();
-        out.put_bytes(7, ALIGNED_PAYLOAD_BYTES);
-        let frame = FrameDecoder::new().push(&mut &out[..]).unwrap().unwrap();
-        assert!(weft_types::aligned::is_aligned(&frame.payload));
+    fn a_large_payload_takes_no_memory_before_it_is_read_and_arrives_aligned() {
+        fn check(header: &impl Serialize) {
+            let payload: Vec<u8> = (0..LARGE_PAYLOAD_BYTES).map(|at| (at % 251) as u8).collect();
+            let mut out = BytesMut::new();
+            encode(FrameKind::Request, Service::Data, 1, header, payload.len(), &mut out).unwrap();
+            let header = out[FRAME_PREFIX_BYTES..].to_vec();
+            out.extend_from_slice(&payload);
+            for step in [1, 7, FRAME_PREFIX_BYTES, 4096, out.len()] {
+                let (mut decoder, mut stops, mut frames) = (FrameDecoder::new(), 0, Vec::new());
+                for mut rest in out.chunks(step) {
+                    while !rest.is_empty() {
+                        frames.extend(decoder.push(&mut rest).unwrap());
+                        if let Some((prefix, seen)) = decoder.before_large_payload() {
+                            assert_eq!((prefix.payload_bytes, seen), (payload.len(), &header[..]));
+                            assert_eq!(decoder.body.as_ref().unwrap().bytes.capacity(), header.len());
+                            stops += 1;
+                        }
+                    }
+                }
+                let [frame] = &frames[..] else { panic!("{} frames with step {step}", frames.len()) };
+                assert!(stops == 1 && frame.header == header && frame.payload == payload, "step {step}");
+                assert!(weft_types::aligned::is_aligned(&frame.payload));
+            }
+        }
+        check(&"a header");
+        check(&());
     }
 
     #[test]

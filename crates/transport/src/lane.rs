@@ -25,7 +25,7 @@ pub enum Channel {
 }
 
 /// Payloads of this size and up go to [`Channel::Bulk`], so that they do not delay small ones.
-pub const BULK_BYTES: usize = 64 << 10;
+pub const BULK_BYTES: usize = weft_proto::frame::LARGE_PAYLOAD_BYTES;
 
 impl Channel {
     pub const ALL: [Self; 3] = [Self::Small, Self::Ordered, Self::Bulk];

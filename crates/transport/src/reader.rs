@@ -38,7 +38,7 @@ impl<S: Source> FrameStream<S> {
         }
     }
 
-    /// A frame out of what has already been received.
+    /// A frame out of what has already been received. `None` also before a large payload, which may have to wait for room.
     pub(crate) fn next_received(&mut self) -> Result<Option<Frame>, CloseReason> {
         while self.next < self.filled {
             let piece = &self.pieces[self.next];
@@ -51,7 +51,7 @@ impl<S: Source> FrameStream<S> {
                 self.next += 1;
                 self.offset = 0;
             }
-            if frame.is_some() {
+            if frame.is_some() || self.decoder.before_large_payload().is_some() {
                 return Ok(frame);
             }
         }
@@ -70,8 +70,11 @@ impl<S: Source> FrameStream<S> {
         }
     }
 
-    /// Waits for more, after all that was received has been taken; whether there is more.
+    /// Waits for more if all that was received has been taken; whether there is more.
     async fn receive(&mut self) -> Result<bool, CloseReason> {
+        if self.next < self.filled {
+            return Ok(true);
+        }
         if let Some((body, most_bytes)) = self.decoder.body_to_fill() {
             self.source.read_into(body, most_bytes).await?;
         }
@@ -117,8 +120,8 @@ pub(crate) async fn read_loop<S: Source>(
             dispatch(&connection, frame, arriving.take().map(|arriving| arriving.pass)).await?;
         }
         connection.handler().on_batch_end(&connection);
-        if arriving.is_none()
-            && let Some((begun, header)) = stream.decoder.begun()
+        // The payload has no buffer yet: one for each of hundreds of peers that wait would exceed the room many times.
+        if let Some((begun, header)) = stream.decoder.before_large_payload()
             && let Some(pass) = let_in(&connection, begun.kind, header, begun.payload_bytes).await
         {
             arriving = Some(Arriving { pass, until: Instant::now() + ARRIVAL_TIMEOUT });
@@ -157,7 +160,7 @@ async fn dispatch(connection: &Connection, frame: Frame, mut pass: Option<Pass>)
                     }
                 }
             }
-            // It may have come in one piece.
+            // It may have given up its pass above.
             let pass = match pass {
                 Some(pass) => Some(pass),
                 None => let_in(connection, kind, &message.header, message.payload.len()).await,
