@@ -68,7 +68,10 @@ fn clusters_from_0_5_on_keep_their_trash_schedules_authority_and_backups() {
         assert!(
             fs::read(cluster.mount().join("before-restart/trashed")).unwrap() == fs::read(stored(TRASHED)).unwrap()
         );
-        assert!(cluster.ok(&["schedule", "list"]).contains("vms/*"));
+        // A stored schedule is late by now, and its list fails until it has run.
+        let _ = cluster.ok(&["schedule", "run"]);
+        let schedules = cluster.ok(&["schedule", "list"]);
+        assert!(schedules.contains("vms/*") && !schedules.contains("none yet"), "{schedules}");
         assert!(cluster.ok(&["snapshot", "info", "vms", "before-restart-a"]).contains("protected"));
 
         // The authority's key is stored sealed, and signs the new identity.
