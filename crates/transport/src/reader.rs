@@ -179,3 +179,42 @@ async fn dispatch(connection: &Connection, frame: Frame, mut pass: Option<Pass>)
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::{BufMut, BytesMut};
+    use weft_proto::frame::{Service, encode};
+
+    /// Delivers all its bytes in one piece, and ends.
+    struct OnePiece(Option<Bytes>);
+
+    impl Source for OnePiece {
+        async fn read(&mut self, pieces: &mut [Bytes]) -> Result<usize, CloseReason> {
+            Ok(self.0.take().map_or(0, |piece| {
+                pieces[0] = piece;
+                1
+            }))
+        }
+    }
+
+    #[test]
+    fn a_stream_stops_before_each_large_payload_although_that_has_arrived() {
+        crate::tests::rig::run(async {
+            let mut bytes = BytesMut::new();
+            for number in 0..2u8 {
+                encode(FrameKind::Request, Service::Data, number.into(), &number, BULK_BYTES, &mut bytes).unwrap();
+                bytes.put_bytes(number, BULK_BYTES);
+            }
+            let mut stream = FrameStream::new(OnePiece(Some(bytes.freeze())));
+            assert!(stream.receive().await.unwrap());
+            for number in 0..2u8 {
+                assert!(stream.next_received().unwrap().is_none());
+                assert_eq!(stream.decoder.before_large_payload().unwrap().1, [number]);
+                assert!(stream.receive().await.unwrap());
+                assert!(stream.next_received().unwrap().unwrap().payload == vec![number; BULK_BYTES]);
+            }
+            assert!(stream.next().await.unwrap().is_none());
+        });
+    }
+}
