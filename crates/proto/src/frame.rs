@@ -254,7 +254,7 @@ pub struct FrameDecoder {
     body: Option<Body>,
 }
 
-/// What has come of a frame after its prefix.
+/// The bytes of a frame that have arrived after its prefix.
 #[derive(Debug)]
 struct Body {
     prefix: FramePrefix,

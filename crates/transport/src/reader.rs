@@ -160,7 +160,7 @@ async fn dispatch(connection: &Connection, frame: Frame, mut pass: Option<Pass>)
                     }
                 }
             }
-            // It may have given up its pass above.
+            // A request that waited for room to serve has given up its pass, and needs a new one.
             let pass = match pass {
                 Some(pass) => Some(pass),
                 None => let_in(connection, kind, &message.header, message.payload.len()).await,
