@@ -16,6 +16,8 @@ const CACHE_MIB: usize = 24;
 const HOT_MIB: usize = 12;
 const COLD_MIB: usize = 4 * CACHE_MIB;
 const READS: u64 = 500;
+/// Without a cache. When two random reads are adjacent, the kernel reads ahead, and a later read may need no request.
+const UNCACHED_REQUESTS: u64 = READS - READS / 50;
 /// Health judges a disk after 45 s.
 const OBSERVATION: Duration = Duration::from_secs(50).saturating_mul(SLOW_MOTION);
 const START: &str = "vgchange -qq -ay && mount /dev/weft/hdd /srv/disk \
@@ -83,9 +85,11 @@ fn write_files(servers: &mut Servers) {
 }
 
 fn measure_gain(servers: &mut Servers) {
-    wait_until("node1 to serve the reads", PATIENCE, || read_hot(servers, "a disk as quick as the SSD") >= READS);
+    wait_until("node1 to serve the reads", PATIENCE, || {
+        read_hot(servers, "a disk as quick as the SSD") >= UNCACHED_REQUESTS
+    });
     servers.servers[0].limit_hard_disk(Some(REQUESTS_PER_SECOND));
-    assert!(read_hot(servers, "the slowed disk") >= READS);
+    assert!(read_hot(servers, "the slowed disk") >= UNCACHED_REQUESTS);
     servers.shells[0].run(&attach_cache("writethrough"));
     wait_for_disk(servers, "node1", "/stack/layers", &json!(["cache"]));
     assert!((0..20).any(|_| read_hot(servers, "the cache warms up") < READS / 100));
