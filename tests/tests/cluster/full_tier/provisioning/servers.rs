@@ -57,6 +57,7 @@ impl Servers {
     /// As an administrator outside the servers, whose commands need no emulation.
     pub fn command(&self, words: &str) -> Command {
         let mut weft = Command::new(weft_binary());
+        weft.env("WEFT_REPOSITORIES", self.files.join("repositories"));
         weft.current_dir(&self.files).arg("--cluster").arg(self.files.join("identity")).args(words.split(' '));
         weft
     }
