@@ -131,6 +131,10 @@ impl Server {
         }
         let (mut shell, address) = (Shell::of(&mut qemu), self.address());
         shell.run(&format!("udevadm settle && ip link set eth0 mtu 9000 up && ip address add {address}/24 dev eth0"));
+        // udev leaves the activation of volume groups to a unit, and LVM refuses a second activation beside that one.
+        shell.run(
+            "while systemctl list-units --plain --state=active,activating | grep -q ^lvm-activate; do sleep 1; done",
+        );
         shell
     }
 
