@@ -42,6 +42,8 @@ fn a_box_that_has_lost_its_metadata_gets_them_from_the_others() {
     let old_copy = fs::read(&identity).unwrap();
     cluster.kill_node(2);
     cluster.start_node(2);
+    // The map shows the killed process as healthy until its lease ends.
+    wait_until("the node to begin a new incarnation", PATIENCE, || fs::read(&identity).unwrap() != old_copy);
     cluster.wait_healthy();
     refused(&mut recover(&cluster, 2, &["--yes"]), &["this node has metadata"]);
     // A running node would end when it next saves the metadata. A stopped process keeps its ports.
