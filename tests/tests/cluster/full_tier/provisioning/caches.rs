@@ -16,10 +16,6 @@ const CACHE_MIB: usize = 24;
 const HOT_MIB: usize = 12;
 const COLD_MIB: usize = 4 * CACHE_MIB;
 const READS: u64 = 500;
-/// Without a cache. When two random reads are adjacent, the kernel reads ahead, and a later read may need no request.
-const UNCACHED_REQUESTS: u64 = READS - READS / 50;
-/// dm-cache stops promoting when nearly all reads hit, and so leaves up to 4 % of the working set on the hard disk.
-const CACHED_REQUESTS: u64 = READS / 10;
 /// Health judges a disk after 45 s.
 const OBSERVATION: Duration = Duration::from_secs(50).saturating_mul(SLOW_MOTION);
 const START: &str = "vgchange -qq -ay && mount /dev/weft/hdd /srv/disk \
@@ -87,19 +83,13 @@ fn write_files(servers: &mut Servers) {
 }
 
 fn measure_gain(servers: &mut Servers) {
-    wait_until("node1 to serve the reads", PATIENCE, || {
-        read_hot(servers, "a disk as quick as the SSD") >= UNCACHED_REQUESTS
-    });
+    wait_until("node1 to serve the reads", PATIENCE, || read_hot(servers, "a disk as quick as the SSD") >= READS);
     servers.servers[0].limit_hard_disk(Some(REQUESTS_PER_SECOND));
-    assert!(read_hot(servers, "the slowed disk") >= UNCACHED_REQUESTS);
-    attach_warm_cache(servers);
-    wait_for_disk(servers, "node1", "/stack/layers", &json!(["cache"]));
-}
-
-fn attach_warm_cache(servers: &mut Servers) {
+    assert!(read_hot(servers, "the slowed disk") >= READS);
     servers.shells[0].run(&attach_cache("writethrough"));
-    assert!((0..20).any(|_| read_hot(servers, "the cache warms up") < CACHED_REQUESTS * 2 / 3));
-    assert!(read_hot(servers, "behind the warm cache") < CACHED_REQUESTS);
+    wait_for_disk(servers, "node1", "/stack/layers", &json!(["cache"]));
+    assert!((0..20).any(|_| read_hot(servers, "the cache warms up") < READS / 100));
+    assert!(read_hot(servers, "the slowed disk behind the cache") < READS / 50);
 }
 
 fn scans_leave_the_working_set(servers: &mut Servers) {
@@ -116,14 +106,11 @@ fn scans_leave_the_working_set(servers: &mut Servers) {
         "backup run offsite vms/cold",
         "volume set vms --replica 3 --class ssd,hdd,hdd --yes",
     ] {
-        // A cache that remembers the scans before may take their data as hot, and evict the working set for it.
-        servers.shells[0].run("lvconvert -qy --uncache weft/hdd");
-        attach_warm_cache(servers);
         let before_mib = read_mib(servers);
         servers.weft(scan);
         servers.eventually("cluster health");
         assert!(read_mib(servers) - before_mib > 2 * CACHE_MIB, "{scan}");
-        assert!(read_hot(servers, &format!("after `weft {scan}`")) < CACHED_REQUESTS);
+        assert!(read_hot(servers, &format!("after `weft {scan}`")) < READS / 20);
     }
     fs::remove_file(servers.mount.join("cold")).unwrap();
 }
